@@ -71,6 +71,6 @@ pub use larder_protocol::{
     mounts::MountRecord,
     wire::{
         advice, dataset, message, move_lock, peer::PIECE_SIZE, service::ChangeListener, table,
-        waiting, write,
+        waiting, write, zone,
     },
 };

@@ -50,6 +50,7 @@ mod twins;
 mod uploads;
 mod weight;
 mod wire;
+mod zones;
 
 pub use delegated::DelegatedRoutes;
 pub use front_end::{LocalServices, PeerFrontEnd};

@@ -34,6 +34,7 @@ use larder_protocol::{
         peer::{
             NodeReport, PeerOperation, PeerRequest, PeerResponse, Peers, PieceReply, PieceRequest,
         },
+        zone::Zone,
     },
 };
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -314,6 +315,22 @@ impl Peers for Cluster {
             self.settings.clock.sleep(PROBE_DELAY).await;
         }
         self.owner(slot)
+    }
+
+    fn zones(&self) -> Vec<Zone> {
+        self.members().zones()
+    }
+
+    async fn settled_owner_in(&self, zone: &str, slot: Slot) -> Option<WorkerId> {
+        let first = self.members().first_owner_in(zone, slot)?;
+        while self.members().may_return(first) {
+            self.settings.clock.sleep(PROBE_DELAY).await;
+        }
+        self.members().owner_in(zone, slot)
+    }
+
+    fn holders_in(&self, zone: &str, slot: Slot) -> Vec<WorkerId> {
+        self.members().holders_in(zone, slot)
     }
 
     fn address(&self, node: WorkerId) -> Option<String> {

@@ -102,6 +102,17 @@ pub struct PathBody {
     pub path: String,
 }
 
+/// A request to measure how much of a file or directory is cached.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DatasetBody {
+    /// `/mount/key`.
+    pub path: String,
+    /// The zones to measure. If empty, those of the path's pins, or else all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<String>,
+}
+
 /// A request to evict data from the cache.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

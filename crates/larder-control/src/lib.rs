@@ -22,8 +22,8 @@ mod volumes;
 
 pub use admin::{Check, Diagnosis, ReloadReport, RunningConfig, RunningSetting, Verdict};
 pub use bodies::{
-    CopyBody, CopyResponse, DirectoryIdentity, FreeBody, JobBody, JobStateBody, LoadLine, PathBody,
-    RetryBody, StatResponse, TransferReport,
+    CopyBody, CopyResponse, DatasetBody, DirectoryIdentity, FreeBody, JobBody, JobStateBody,
+    LoadLine, PathBody, RetryBody, StatResponse, TransferReport,
 };
 pub use client::{ControlClient, ControlError, ControlResponse, JsonLines, socket_path};
 pub use feeds::{FeedKind, FeedReport};

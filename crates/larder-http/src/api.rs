@@ -25,7 +25,7 @@ use larder_control::{
     job::{JobKind, JobReport},
 };
 use larder_core::{Error, ErrorKind, Path};
-use larder_jobs::JobSpec;
+use larder_jobs::{DatasetRequest, JobSpec};
 use larder_overview::Viewer;
 use larder_snapshots::{SnapshotEvent, SnapshotInfo, SnapshotRequest};
 use tokio::time::timeout;
@@ -127,7 +127,8 @@ async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainRes
 
 async fn dataset(call: Call, PathParam(path): PathParam) -> JsonReply<DatasetReport> {
     check_visible(&call.caller, &path)?;
-    let mut report = call.context.jobs.dataset(&call.caller, &path, false).await?;
+    let request = DatasetRequest { path: &path, zones: &[], confirms: false };
+    let mut report = call.context.jobs.dataset(&call.caller, request).await?;
     report.pins.retain(|it| {
         Viewer::of(&call.caller).sees(&it.path) || it.path.len() <= path.to_string().len()
     });

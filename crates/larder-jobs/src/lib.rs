@@ -36,8 +36,10 @@ mod state;
 mod survey;
 mod task;
 mod transfer;
+mod zones;
 
 pub use engine::{
+    datasets::DatasetRequest,
     full_paths::removes_files,
     jobs::{Jobs, JobsConfig},
     schedule::Schedule,

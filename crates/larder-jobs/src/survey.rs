@@ -14,6 +14,7 @@ use larder_client::{
     Caller, Filesystem,
     dataset::DatasetReport,
     message::{ListEntry, ListPage, ListRequest, ListStart, StatRequest},
+    zone::Zone,
 };
 use larder_core::{Error, Key, MountName, Path, Random, Result};
 
@@ -81,8 +82,9 @@ impl<'a> Survey<'a> {
         self.files.iter().map(|(file, weight)| file.status.length as f64 * weight.0).sum()
     }
 
-    /// Asks the owners of the files. If those are many, each is chosen by the bytes it stands for.
-    pub(crate) async fn report(&self) -> Result<DatasetReport> {
+    /// Asks a zone's owners of the files. If those are many, each is chosen by the bytes it stands
+    /// for.
+    pub(crate) async fn report(&self, zone: &Zone) -> Result<DatasetReport> {
         let (bytes, random) = (self.bytes(), Random::new());
         let listed: f64 = self.files.iter().map(|it| it.0.status.length as f64).sum();
         let count = self.files.len() as f64;
@@ -93,7 +95,7 @@ impl<'a> Survey<'a> {
             let length = file.status.length as f64;
             if length * weight > step * (random.next() as f64 / u64::MAX as f64) {
                 checks.push(async move {
-                    let cached = self.cached_bytes(file).await? as f64;
+                    let cached = self.cached_bytes(file, zone).await? as f64;
                     Ok::<_, Error>((*probe, weight.max(step / length), length, cached))
                 });
             }
@@ -128,13 +130,14 @@ impl<'a> Survey<'a> {
         })
     }
 
-    /// Lists all files in `directory`, and asks the owners of each.
-    pub(crate) async fn count_all(&self, directory: &Path) -> Result<DatasetReport> {
+    /// Lists all files in `directory`, and asks a zone's owners of each.
+    pub(crate) async fn count_all(&self, directory: &Path, zone: &Zone) -> Result<DatasetReport> {
         let (mut sum, mut start) = (DatasetReport::default(), Some(ListStart::Beginning));
         while let Some(at) = start {
             let page = self.list(&prefix_of(directory), at, 1_000).await?;
             for files in page.entries.chunks(CONCURRENCY) {
-                let counts = try_join_all(files.iter().map(|it| self.cached_bytes(it))).await?;
+                let counts =
+                    try_join_all(files.iter().map(|it| self.cached_bytes(it, zone))).await?;
                 for (length, cached) in files.iter().map(|it| it.status.length).zip(counts) {
                     (sum.files, sum.bytes) = (sum.files + 1, sum.bytes + length);
                     sum.load_requests += u64::from(cached < length);
@@ -147,9 +150,13 @@ impl<'a> Survey<'a> {
         Ok(DatasetReport { cached, checked_files: sum.files, ..sum })
     }
 
-    async fn cached_bytes(&self, ListEntry { key, status, .. }: &ListEntry) -> Result<u64> {
+    async fn cached_bytes(
+        &self,
+        ListEntry { key, status, .. }: &ListEntry,
+        zone: &Zone,
+    ) -> Result<u64> {
         let path = Path::new(self.mount.clone(), key.clone());
-        self.filesystem.admin().cached_bytes(&path, status).await
+        self.filesystem.admin().cached_bytes(&path, status, zone.remote_name()).await
     }
 
     async fn explore(&mut self, prefix: String) -> Result<()> {

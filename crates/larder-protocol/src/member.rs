@@ -21,7 +21,7 @@ pub struct Member {
     pub weight: u32,
     /// The node's address; empty for the worker in this process.
     pub address: String,
-    /// The node's zone. Nodes in different zones do not request data from each other.
+    /// The node's zone. Nodes in different zones do not read data from each other.
     #[serde(default)]
     pub zone: String,
     /// Whether the node is handing over its data before it leaves the cluster. A leaving node owns

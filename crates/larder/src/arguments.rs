@@ -220,9 +220,12 @@ pub(crate) struct Explain {
     /// path, and which policy statement decides each action.
     #[arg(long = "as", value_name = "KEY")]
     pub(crate) key: Option<String>,
-    /// Exit with 1 unless the cluster has cached all of it, and no load of it is running.
+    /// Exit with 1 unless every zone has cached all of it, and no load of it is running.
     #[arg(long, conflicts_with = "key")]
     pub(crate) warm: bool,
+    /// Measure only this zone, instead of those of the path's pin or else all. May be repeated.
+    #[arg(long = "zone", value_name = "NAME", conflicts_with = "key")]
+    pub(crate) zones: Vec<String>,
     /// Source IP address to evaluate the key's policy with.
     #[arg(long, value_name = "IP", requires = "key")]
     pub(crate) from: Option<String>,

@@ -53,13 +53,15 @@ pub(crate) struct JobArgs {
     /// Whether `--trust-history` was given.
     #[arg(skip)]
     pub(crate) trusts_history: bool,
-    /// These three are set by `load`.
+    /// These four are set by `load`.
     #[arg(skip)]
     pub(crate) table: Option<Box<TableOptions>>,
     #[arg(skip)]
     pub(crate) pin_seconds: Option<u64>,
     #[arg(skip)]
     pub(crate) share: Option<String>,
+    #[arg(skip)]
+    pub(crate) zones: Vec<String>,
     /// Process only this percentage of the files, with a different sample on each run.
     #[arg(long, value_name = "PERCENT%", value_parser = parse_percentage, help_heading = FILTERS)]
     sample: Option<u32>,
@@ -192,6 +194,7 @@ impl JobArgs {
             table: self.table.clone(),
             pin_seconds: self.pin_seconds,
             share: self.share.clone(),
+            zones: self.zones.clone(),
             is_metadata_only: self.metadata.contains(&Metadata::Only),
             revision: None,
         }
@@ -250,6 +253,7 @@ pub(crate) fn format_flags(choice: &JobOptions) -> String {
     for (name, value) in options {
         flags.extend(value.map(|value| format!(" --{name} {value}")));
     }
+    flags.extend(choice.zones.iter().map(|zone| format!(" --zone '{zone}'")));
     flags += match choice.same_by {
         Some(SkipCriterion::Checksum) => " --checksum",
         Some(SkipCriterion::Length) => " --size-only",

@@ -32,6 +32,9 @@ pub(crate) struct LoadArgs {
     /// Count the files against the share of this access key. Not with --pin: pins use no share.
     #[arg(long = "as", value_name = "KEY", conflicts_with = "pin", help_heading = None::<&str>)]
     pub(crate) key: Option<String>,
+    /// Load and pin the files only in this zone, instead of in every zone. May be repeated.
+    #[arg(long = "zone", value_name = "NAME", help_heading = None::<&str>)]
+    pub(crate) zones: Vec<String>,
     /// Load the table and end its pin. Its files stay cached until they are evicted.
     #[arg(long, requires = "table", conflicts_with = "pin", help_heading = TABLES)]
     unpin: bool,

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Operations for background jobs. They have lower priority than client reads, and only the
-//! `load_*` methods populate the cache.
+//! `load*` methods populate the cache.
 
 use larder_core::{
     Error, FileStatus, MountName, Path, Result,
     tree::{TreePage, TreeRequest},
 };
 use larder_protocol::wire::{
-    message::{LoadPart, LoadReply, LoadRequest, OmittedReport},
+    message::{LoadReply, LoadRequest, OmittedReport},
     write::{FetchReply, FetchRequest},
 };
 
@@ -33,18 +33,9 @@ impl Filesystem {
         self.load(caller, LoadRequest { revalidates: true, ..LoadRequest::whole(path) }).await
     }
 
-    /// Loads a range of one file version into the cache of the nodes that own it.
-    /// Fails with `Stale` if the version has changed; otherwise any error from the store.
-    pub async fn load_part(
-        &self,
-        caller: &Caller,
-        path: Path,
-        part: LoadPart,
-    ) -> Result<LoadReply> {
-        self.load(caller, LoadRequest { part: Some(part), ..LoadRequest::whole(path) }).await
-    }
-
-    async fn load(&self, caller: &Caller, request: LoadRequest) -> Result<LoadReply> {
+    /// Loads a file or a part of it on the nodes that own it, in this zone or in another.
+    /// Fails with `Stale` if the version of a part has changed; otherwise any error from the store.
+    pub async fn load(&self, caller: &Caller, request: LoadRequest) -> Result<LoadReply> {
         let mut access = self.authorizer.admit(caller, Action::Read, &request.path)?;
         access
             .record_result(self.worker.loads.load(LoadRequest { at_owners: true, ..request }).await)

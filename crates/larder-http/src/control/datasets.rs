@@ -6,7 +6,8 @@ use axum::{
     routing::{get, post},
 };
 use larder_client::dataset::{DatasetReport, PinReport, RuleReport};
-use larder_control::PathBody;
+use larder_control::{DatasetBody, PathBody};
+use larder_jobs::DatasetRequest;
 
 use crate::{
     HttpContext,
@@ -26,9 +27,11 @@ pub(super) fn router() -> Router<HttpContext> {
 
 async fn dataset<const CONFIRMS: bool>(
     call: Call,
-    JsonBody(body): JsonBody<PathBody>,
+    JsonBody(body): JsonBody<DatasetBody>,
 ) -> JsonReply<DatasetReport> {
-    Ok(Json(call.context.jobs.dataset(&call.caller, &body.path.parse()?, CONFIRMS).await?))
+    let path = body.path.parse()?;
+    let request = DatasetRequest { path: &path, zones: &body.zones, confirms: CONFIRMS };
+    Ok(Json(call.context.jobs.dataset(&call.caller, request).await?))
 }
 
 async fn release(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<Vec<PinReport>> {

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use larder_client::Caller;
+use futures::future::try_join_all;
+use larder_client::{Caller, zone::Zone};
 use larder_core::{Error, Path, Result};
 use larder_protocol::wire::{
     dataset::{DatasetReport, PinReport, RoomRequest, RuleReport},
@@ -11,10 +12,21 @@ use larder_protocol::wire::{
 };
 
 use crate::state::pins::is_within;
-use crate::{JobSpec, Jobs, kinds::load::check_room, survey::Survey, task::context::user};
+use crate::{JobSpec, Jobs, kinds::load::check_room, survey::Survey, task::context::user, zones};
 
 /// How long the members must stay the same before pinned data is loaded again.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
+
+/// Asks how much of a file or directory is cached.
+#[derive(Debug, Clone, Copy)]
+pub struct DatasetRequest<'a> {
+    /// The file or directory.
+    pub path: &'a Path,
+    /// The zones to measure. If empty, those of the pins that cover the path, or else all.
+    pub zones: &'a [String],
+    /// Whether a sample that finds nothing missing is followed by a full count.
+    pub confirms: bool,
+}
 
 impl Jobs {
     /// Returns the pins in effect.
@@ -41,22 +53,28 @@ impl Jobs {
         self.0.pins.set_rule(path, rule).await
     }
 
-    /// Reports how much of a file or directory is cached, and what keeps it so. With `confirms`,
-    /// a sample that finds nothing missing is followed by a full count.
+    /// Reports how much of a file or directory is cached, and what keeps it so.
     pub async fn dataset(
         &self,
         caller: &Caller,
-        path: &Path,
-        confirms: bool,
+        DatasetRequest { path, zones: named, confirms }: DatasetRequest<'_>,
     ) -> Result<DatasetReport> {
         let filesystem = &self.0.filesystem;
         let survey = Survey::of(filesystem, caller, path).await?;
-        let mut report = survey.report().await?;
+        zones::check_known(filesystem, &path.mount, named)?;
+        let selection = if named.is_empty() { self.pinned_zones(path) } else { named.to_vec() };
+        let covered = zones::covered(filesystem, &path.mount, &selection);
+        let samples = try_join_all(covered.iter().map(|zone| survey.report(zone))).await?;
+        let mut report = zones::combine(&covered, &samples);
         if confirms && report.cached >= 1.0 && report.error > 0.0 {
-            report = survey.count_all(path).await?;
+            let counts = try_join_all(covered.iter().map(|zone| survey.count_all(path, zone)));
+            report = zones::combine(&covered, &counts.await?);
         }
         let overlaps = |it: &str| it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
-        let mut jobs = self.reports().into_iter().filter(|it| !it.state.has_ended());
+        let is_covered =
+            |job: &Job| covered.iter().any(|it| zones::selects(&job.options.zones, &it.name));
+        let mut jobs =
+            self.reports().into_iter().filter(|it| !it.state.has_ended() && is_covered(&it.job));
         let loading =
             jobs.find(|it| matches!(&it.job.work, JobKind::Load { path } if overlaps(path)));
         report.loading = loading.map(|it| it.job.id);
@@ -69,6 +87,13 @@ impl Jobs {
         report.load_cost =
             prices.map(|it| it.cost(report.load_requests as f64, report.load_bytes as f64));
         Ok(report)
+    }
+
+    /// Returns the zones of the pins that cover `path`. Empty stands for all zones.
+    fn pinned_zones(&self, path: &Path) -> Vec<String> {
+        let mut pins = self.pins();
+        pins.retain(|it| it.path.parse().is_ok_and(|it| is_within(path, &it)));
+        zones::union(pins.iter().map(|it| it.zones.as_slice()))
     }
 
     /// Checks the share of a load that is about to start, and pins its directory if it fits.
@@ -87,16 +112,21 @@ impl Jobs {
             return Ok(());
         }
         let mut rest = JobOptions { pin_seconds: None, revision: None, ..options.clone() };
-        (rest.bytes_per_second, rest.is_dry_run, rest.window) = Default::default();
+        (rest.bytes_per_second, rest.is_dry_run, rest.window, rest.zones) = Default::default();
         if rest != JobOptions::default() {
             return Err(Error::invalid(
                 "a pin covers a whole directory and counts against no share; omit other options",
             ));
         }
         let (path, caller): (Path, _) = (path.trim_end_matches('/').parse()?, user(*uid));
-        let room = filesystem.admin().room(RoomRequest { path: &path, key: None, pins: true });
-        let room =
-            room.map(|(it, name)| (it.saturating_sub(self.0.pins.bytes_beside(&path)), name));
+        let request = RoomRequest { path: &path, key: None, pins: true, zone: None };
+        let rooms = zones::covered(filesystem, &path.mount, &options.zones).into_iter().filter_map(
+            |zone| {
+                let (room, limit) = zones::room_in(filesystem, &zone, request)?;
+                Some((room.saturating_sub(self.0.pins.bytes_beside(&path, &zone.name)), limit))
+            },
+        );
+        let room = rooms.min();
         let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
         check_room(bytes, room.as_ref())?;
         if options.is_dry_run {
@@ -121,19 +151,36 @@ impl Jobs {
             if due.take_if(|it| *it <= now).is_none() {
                 continue;
             }
-            for (PinReport { path, .. }, options) in self.0.pins.list() {
-                if let Some(options) = options.filter(|_| peers.iter().all(|it| *it > self.0.id))
-                    && let Err(error) = self
-                        .start(
-                            u32::MAX,
-                            JobSpec { options, ..JobSpec::new(JobKind::Load { path }) },
-                        )
-                        .await
-                {
+            if peers.iter().any(|it| *it <= self.0.id) {
+                continue;
+            }
+            for spec in self.reloads() {
+                if let Err(error) = self.start(u32::MAX, spec).await {
                     tracing::warn!(%error, "failed to load pinned files again");
                     due = due.or(error.is_transient().then_some(now + 6 * SETTLING_TIME));
                 }
             }
         }
+    }
+
+    /// Returns the jobs that load the pinned files again. Each reachable zone gets its own, so that
+    /// one that is too small does not stop the others.
+    fn reloads(&self) -> Vec<JobSpec> {
+        let mut specs = Vec::new();
+        for (PinReport { path, .. }, options) in self.0.pins.list() {
+            let Some((options, parsed)) = options.zip(path.parse::<Path>().ok()) else { continue };
+            let mut covered = zones::covered(&self.0.filesystem, &parsed.mount, &options.zones);
+            let spec = JobSpec { options, ..JobSpec::new(JobKind::Load { path }) };
+            if covered.len() == 1 && spec.options.zones.is_empty() {
+                specs.push(spec);
+                continue;
+            }
+            covered.retain(Zone::is_reachable);
+            specs.extend(covered.into_iter().map(|zone| {
+                let options = JobOptions { zones: vec![zone.name], ..spec.options.clone() };
+                JobSpec { options, ..spec.clone() }
+            }));
+        }
+        specs
     }
 }

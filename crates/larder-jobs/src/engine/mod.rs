@@ -4,7 +4,7 @@
 
 mod audit;
 mod control;
-mod datasets;
+pub(crate) mod datasets;
 mod file_lists;
 pub(crate) mod full_paths;
 mod health;

@@ -15,7 +15,7 @@ use crate::{
     engine::scheduler::Scheduler,
     kinds::{self, kind::Properties},
     location::directory::{FILE, is_local},
-    state::rounds::LOAD_REVISION,
+    state::rounds::ZONE_REVISION,
 };
 
 impl Scheduler {
@@ -78,7 +78,7 @@ impl Scheduler {
                 .mount(name)
                 .is_ok_and(|mount| mount.is_shared && mount.location_id() == *location)
         };
-        let is_understood = job.options.revision.is_none_or(|revision| revision <= LOAD_REVISION);
+        let is_understood = job.options.revision.is_none_or(|revision| revision <= ZONE_REVISION);
         let is_shared = !job.is_local && !kinds::of(&job.work).properties().is_node_bound;
         job.node == self.id || (is_shared && is_understood && job.places.iter().all(is_same))
     }

@@ -23,8 +23,8 @@ use crate::{
     kinds,
     safety::cycles::Move,
     state::{
-        lease::Process, ledger::Ledger, pins::Pins, registry::JobRegistry, store::JobStore,
-        tracked::TrackedJob,
+        lease::Process, ledger::Ledger, pins::Pins, registry::JobRegistry, rounds::ZONE_REVISION,
+        store::JobStore, tracked::TrackedJob,
     },
     task::{context::JobContext, handle::JobHandle},
 };
@@ -196,6 +196,13 @@ fn shortfall(JobReport { job, counters, .. }: &JobReport) -> Option<Error> {
             == 0;
     match &job.work {
         JobKind::Leave | JobKind::Free { .. } | JobKind::Snapshot { .. } => None,
+        JobKind::Load { path } if lost > 0 && job.options.revision >= Some(ZONE_REVISION) => {
+            Some(Error::internal(format!(
+                "{} not cached: a zone is unreachable, or a node's part of the files does not fit \
+                 in its cache, quota or share; see `larder explain {path}`",
+                ByteSize(lost)
+            )))
+        }
         JobKind::Load { path } if lost > 0 => Some(Error::internal(format!(
             "{} not cached: a node's part of the files does not fit in its cache, quota or share; \
              see `larder explain {path}`",

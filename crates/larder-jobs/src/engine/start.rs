@@ -15,8 +15,9 @@ use crate::{
     location::directory::is_local,
     safety::history::refuse_incomplete_source,
     select::{file_list::FileList, filter::Filter},
-    state::rounds::{FILTER_REVISION, LEASE_REVISION, LOAD_REVISION},
+    state::rounds::{FILTER_REVISION, LEASE_REVISION, LOAD_REVISION, ZONE_REVISION},
     task::{throttle::Throttle, window::TimeWindow},
+    zones,
 };
 
 /// The alphabet of job ids, without easily confused characters.
@@ -73,6 +74,11 @@ impl JobSpec {
         {
             return Err(Error::invalid("--pin and --as only apply to load"));
         }
+        if !options.zones.is_empty()
+            && (options.is_metadata_only || !matches!(work, JobKind::Load { .. }))
+        {
+            return Err(Error::invalid("--zone only applies to a load without --metadata"));
+        }
         kinds::of(work).check_options(options, files.as_deref())
     }
 }
@@ -105,6 +111,7 @@ impl Jobs {
         spec.validate()?;
         let scheduler = &self.0;
         scheduler.discover(&spec.work).await?;
+        let load_revision = scheduler.check_zones(&spec)?;
         let spec = scheduler.resolve_full_paths(uid, spec).await?;
         let JobSpec { work, options, files, reports_files: names_files, trusts_history, .. } =
             scheduler.resolve_table(uid, spec).await?;
@@ -121,7 +128,7 @@ impl Jobs {
         let named_files_digest = file_list.as_ref().filter(is_shared).map(FileList::digest);
         let has_patterns = !options.include.is_empty() || !options.exclude.is_empty();
         let revision = (changes_files || has_patterns || options.links).then_some(FILTER_REVISION);
-        let revision = matches!(work, JobKind::Load { .. }).then_some(LOAD_REVISION).or(revision);
+        let revision = load_revision.or(revision);
         let mut job = Job {
             id: scheduler.new_job_id(),
             is_local: is_local || (file_list.is_some() && named_files_digest.is_none()),
@@ -253,6 +260,17 @@ impl Scheduler {
             }
         }
         Ok(())
+    }
+
+    /// Rejects a load into an unknown zone. Returns the revision that a load needs: an earlier
+    /// release would load its part of the files into its own zone only.
+    fn check_zones(&self, JobSpec { work, options, .. }: &JobSpec) -> Result<Option<u8>> {
+        let JobKind::Load { path } = work else { return Ok(None) };
+        let mount = path.parse::<Path>()?.mount;
+        zones::check_known(&self.filesystem, &mount, &options.zones)?;
+        let has_zones =
+            !options.zones.is_empty() || self.filesystem.admin().zones(&mount).len() > 1;
+        Ok(Some(if has_zones { ZONE_REVISION } else { LOAD_REVISION }))
     }
 
     fn new_job_id(&self) -> String {

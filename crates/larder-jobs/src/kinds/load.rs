@@ -4,15 +4,19 @@
 //!
 //! The files of an explicit list are loaded in its order, and without a lookup unless an option
 //! needs their sizes or times beforehand.
+//!
+//! Each file is processed once for every zone that the job covers. It counts as one file, while
+//! the bytes that are fetched or not kept add up over the zones.
 
 use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use larder_async_trait::async_trait;
 use larder_client::{
     Filesystem, Grant,
     dataset::RoomRequest,
-    message::{LoadPart, LoadReply, StatRequest},
+    message::{LoadPart, LoadReply, LoadRequest, StatRequest},
+    zone::Zone,
 };
 use larder_core::{ByteRange, ByteSize, Error, ErrorKind, FileStatus, Path, Result, UnixMillis};
 use larder_protocol::wire::job::{JobCounters, JobError, JobOptions, JobReport};
@@ -34,6 +38,7 @@ use crate::{
         step::{Step, StepOutcome, count_processed},
         throttle::Throttle,
     },
+    zones,
 };
 
 /// Minimum and maximum part size for loading a file.
@@ -162,24 +167,45 @@ impl FileWork for Loader {
 }
 
 impl Loader {
-    /// Returns the most that the cache can keep, and what limits that.
+    /// Returns the most that the smallest zone can keep, and what limits that.
     fn current_room(&self) -> Option<(u64, String)> {
         let key = self.task.options.share.as_deref();
-        self.filesystem.admin().room(RoomRequest { path: &self.path, key, pins: false })
+        let request = RoomRequest { path: &self.path, key, pins: false, zone: None };
+        let zones = self.zones(&self.path);
+        zones.iter().filter_map(|zone| zones::room_in(&self.filesystem, zone, request)).min()
+    }
+
+    /// Returns the zones that the file at `path` is loaded into.
+    pub(super) fn zones(&self, path: &Path) -> Vec<Zone> {
+        zones::covered(&self.filesystem, &path.mount, &self.task.options.zones)
     }
 
     /// Processes the file at `path` in one round.
     pub(super) async fn run(&self, path: Path, file: &Entry, round: u8) -> Result<JobCounters> {
         if self.task.options.is_metadata_only {
             // The listing has cached it.
-            Ok(count_processed(file.status.length))
-        } else if self.task.options.is_dry_run {
-            self.estimate(&path, file).await
-        } else if round != COUNT_UNCACHED {
-            self.load(path, file).await.map(count_loaded)
-        } else {
-            let not_kept_bytes = self.uncached_bytes(&path, file).await?;
+            return Ok(count_processed(file.status.length));
+        }
+        let zones = self.zones(&path);
+        sum_zones(join_all(zones.iter().map(|zone| self.run_in(zone, &path, file, round))).await)
+    }
+
+    async fn run_in(
+        &self,
+        zone: &Zone,
+        path: &Path,
+        file: &Entry,
+        round: u8,
+    ) -> Result<JobCounters> {
+        if self.task.options.is_dry_run {
+            self.estimate(zone, path, file).await
+        } else if round == COUNT_UNCACHED {
+            let not_kept_bytes = self.uncached_bytes(zone, path, file).await?;
             Ok(JobCounters { not_kept_bytes, ..JobCounters::default() })
+        } else if zone.is_reachable() {
+            self.load(zone, path, file).await.map(count_loaded)
+        } else {
+            Ok(count_unreachable(self.status(path, file).await?.length))
         }
     }
 
@@ -196,15 +222,19 @@ impl Loader {
         outcome
     }
 
-    async fn load(&self, path: Path, file: &Entry) -> Result<LoadReply> {
+    async fn load(&self, zone: &Zone, path: &Path, file: &Entry) -> Result<LoadReply> {
         let Self { task, filesystem, caller, .. } = self;
         task.options.share.iter().for_each(|key| filesystem.charge(path.clone(), key));
+        let whole = load_request(zone, path);
         match &task.throttle {
-            None if task.skips_lookups => filesystem.load_current(caller, path).await,
-            None => filesystem.load_file(caller, path).await,
+            None => {
+                filesystem
+                    .load(caller, LoadRequest { revalidates: task.skips_lookups, ..whole })
+                    .await
+            }
             Some(throttle) if file.status.length <= part_length(throttle) => {
                 let _permit = throttle.acquire(file.status.length).await;
-                let reply = filesystem.load_file(caller, path).await?;
+                let reply = filesystem.load(caller, whole).await?;
                 throttle.spend(reply.fetched_bytes).await;
                 Ok(reply)
             }
@@ -212,7 +242,7 @@ impl Loader {
                 // The listed metadata may be outdated, so stat the file again.
                 let request = StatRequest { now: true, ..StatRequest::new(path.clone()) };
                 let status = filesystem.stat(caller, request).await?.status;
-                self.load_ranges(&path, &status, vec![ByteRange::new(0, status.length)]).await
+                self.load_ranges(zone, path, &status, vec![ByteRange::new(0, status.length)]).await
             }
         }
     }
@@ -220,6 +250,7 @@ impl Loader {
     /// Loads ranges of one version of a file, within the bandwidth limit.
     pub(super) async fn load_ranges(
         &self,
+        zone: &Zone,
         path: &Path,
         status: &FileStatus,
         ranges: Vec<ByteRange>,
@@ -227,8 +258,8 @@ impl Loader {
         let Self { task, filesystem, caller, .. } = self;
         let load = |range| {
             task.options.share.iter().for_each(|key| filesystem.charge(path.clone(), key));
-            let part = LoadPart { status: status.clone(), range };
-            filesystem.load_part(caller, path.clone(), part)
+            let part = Some(LoadPart { status: status.clone(), range });
+            filesystem.load(caller, LoadRequest { part, ..load_request(zone, path) })
         };
         let mut sum = LoadReply::default();
         let Some(throttle) = &task.throttle else {
@@ -250,8 +281,8 @@ impl Loader {
         Ok(sum)
     }
 
-    async fn estimate(&self, path: &Path, file: &Entry) -> Result<JobCounters> {
-        let fetched_bytes = self.uncached_bytes(path, file).await?;
+    async fn estimate(&self, zone: &Zone, path: &Path, file: &Entry) -> Result<JobCounters> {
+        let fetched_bytes = self.uncached_bytes(zone, path, file).await?;
         let requests = match fetched_bytes {
             0 => RequestEstimate::default(),
             bytes => RequestEstimate::read(bytes),
@@ -259,20 +290,44 @@ impl Loader {
         Ok(JobCounters { fetched_bytes, ..self.task.estimate(file, &requests) })
     }
 
-    /// Returns how many bytes of a file are cached neither here nor on their owners.
-    async fn uncached_bytes(&self, path: &Path, file: &Entry) -> Result<u64> {
-        let status = match self.task.skips_lookups {
-            true => {
-                &self.filesystem.stat(&self.caller, StatRequest::new(path.clone())).await?.status
-            }
-            false => &file.status,
-        };
+    /// Returns how many bytes of a file a zone has not cached.
+    async fn uncached_bytes(&self, zone: &Zone, path: &Path, file: &Entry) -> Result<u64> {
+        let status = self.status(path, file).await?;
         if status.modified > self.began && !self.task.options.is_dry_run {
             // The load may not have seen this version.
             return Ok(0);
         }
-        Ok(status.length.saturating_sub(self.filesystem.admin().cached_bytes(path, status).await?))
+        let cached =
+            self.filesystem.admin().cached_bytes(path, &status, zone.remote_name()).await?;
+        Ok(status.length.saturating_sub(cached))
     }
+
+    /// Returns the metadata of a file, and looks it up if the job has not.
+    async fn status(&self, path: &Path, file: &Entry) -> Result<FileStatus> {
+        if !self.task.skips_lookups {
+            return Ok(file.status.clone());
+        }
+        Ok(self.filesystem.stat(&self.caller, StatRequest::new(path.clone())).await?.status)
+    }
+}
+
+fn load_request(zone: &Zone, path: &Path) -> LoadRequest {
+    LoadRequest { zone: zone.remote_name().map(str::to_owned), ..LoadRequest::whole(path.clone()) }
+}
+
+/// Adds up the results of one file in each zone. The file and its length count once.
+pub(super) fn sum_zones(results: Vec<Result<JobCounters>>) -> Result<JobCounters> {
+    results.into_iter().try_fold(JobCounters::default(), |mut sum, counters| {
+        let counters = counters?;
+        (sum.files, sum.bytes) = (0, 0);
+        sum.add(&counters);
+        Ok(sum)
+    })
+}
+
+/// Returns the counters for `length` bytes of a file that an unreachable zone has missed.
+pub(super) fn count_unreachable(length: u64) -> JobCounters {
+    JobCounters { not_kept_bytes: length, ..count_processed(length) }
 }
 
 pub(super) fn count_loaded(

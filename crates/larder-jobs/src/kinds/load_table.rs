@@ -6,9 +6,10 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use futures::future::join_all;
 use larder_async_trait::async_trait;
-use larder_client::message::StatRequest;
-use larder_core::{ByteRange, Error, Path, Result};
+use larder_client::{message::StatRequest, zone::Zone};
+use larder_core::{ByteRange, Error, FileStatus, Path, Result};
 use larder_protocol::wire::{
     job::{JobCounters, JobOptions},
     table::{ColumnId, LoadedSnapshot, TableFile, TableOptions},
@@ -18,7 +19,7 @@ use larder_tables::{SnapshotRef, TableReader, column_ranges};
 use crate::{
     kinds::{
         kind::FileWork,
-        load::{Loader, count_loaded},
+        load::{Loader, count_loaded, count_unreachable, sum_zones},
     },
     location::directory::Entry,
     state::{pins::Pins, rounds::COUNT_UNCACHED},
@@ -130,10 +131,30 @@ impl TableLoader {
             return self.loader.run(path, &file, round).await;
         }
         let ranges = column_ranges(&self.reader, (&path, &file.status), &self.columns).await?;
-        if !task.options.is_dry_run {
-            return self.loader.load_ranges(&path, &file.status, ranges).await.map(count_loaded);
-        }
+        let zones = self.loader.zones(&path);
+        let loads = zones.iter().map(|zone| self.load_columns(zone, &path, &file.status, &ranges));
+        sum_zones(join_all(loads).await)
+    }
+
+    async fn load_columns(
+        &self,
+        zone: &Zone,
+        path: &Path,
+        status: &FileStatus,
+        ranges: &[ByteRange],
+    ) -> Result<JobCounters> {
+        let task = &self.loader.task;
         let read_bytes = ranges.iter().copied().map(ByteRange::length).sum();
+        if !task.options.is_dry_run {
+            if !zone.is_reachable() {
+                return Ok(count_unreachable(read_bytes));
+            }
+            return self
+                .loader
+                .load_ranges(zone, path, status, ranges.to_vec())
+                .await
+                .map(count_loaded);
+        }
         let requests = RequestEstimate { cheap: ranges.len() as u64, expensive: 0, read_bytes };
         let mut counters = JobCounters { fetched_bytes: read_bytes, ..count_processed(read_bytes) };
         task.from.charge(&requests, &mut counters);

@@ -4,6 +4,9 @@
 //! The entry of a table only names a snapshot. Each node resolves it to files by itself, from
 //! metadata that the cluster has cached, and has its worker pin those that it owns. A released pin
 //! keeps its entry, so that a restarting node knows where to look for pages that are still marked.
+//!
+//! The zones of a pin are in its job options. Releases that don't know that field ignore such a
+//! pin, so they never load its files into other zones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,6 +31,8 @@ use larder_tables::{Snapshot, SnapshotRef, TableReader};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+use crate::zones;
 
 /// The name of the map, and of its file in the state directory.
 const MAP: &str = "pins";
@@ -118,7 +123,7 @@ impl Pins {
     ) -> Result<()> {
         let mount = self.filesystem.mount(&directory.mount)?;
         let files = snapshot.map(files_of).unwrap_or_default();
-        let JobOptions { mut table, bytes_per_second, pin_seconds, .. } = options.clone();
+        let JobOptions { mut table, bytes_per_second, pin_seconds, zones, .. } = options.clone();
         if let Some((table, Snapshot { reference, .. })) = table.as_mut().zip(snapshot) {
             (table.pin, table.delta_version) = (None, reference.delta_version);
             table.metadata_file = Some(reference.path.to_string());
@@ -130,7 +135,7 @@ impl Pins {
         files.iter().for_each(|file| digest.update(file.path.key.as_str().as_bytes()));
         let mut pin = Pin {
             directory: directory.clone(),
-            reload: Some(JobOptions { table, bytes_per_second, ..JobOptions::default() }),
+            reload: Some(JobOptions { table, bytes_per_second, zones, ..JobOptions::default() }),
             until: pin_seconds.filter(|it| *it > 0).map(end).map(UnixMillis),
             location: mount.location_id(),
             node: (!mount.is_shared).then_some(self.id),
@@ -141,9 +146,11 @@ impl Pins {
         let key = key_of(&json!([pin.directory, pin.location, pin.node]).to_string());
         {
             let mut applied = self.applied.lock().await;
-            // Somebody else may rely on the earlier pin, so only a release shortens it.
+            // Somebody else may rely on the earlier pin, so only a release shortens or narrows it.
             if let Some(earlier) = self.pins().get(&key).filter(|it| it.is_held()) {
                 pin.until = pin.until.zip(earlier.until).map(|(new, old)| new.max(old));
+                let zones = zones::union([pin.zones(), earlier.zones()]);
+                pin.reload = pin.reload.map(|reload| JobOptions { zones, ..reload });
             }
             if self.pins().get(&key) == Some(&pin) {
                 return Ok(());
@@ -156,16 +163,19 @@ impl Pins {
 
     /// Returns the pins in effect, each with the options that load its files again.
     pub(crate) fn list(&self) -> Vec<(PinReport, Option<JobOptions>)> {
-        let describe = |Pin { directory, snapshot, until, reload, bytes, .. }| {
+        let describe = |pin: Pin| {
+            let zones = pin.zones().to_vec();
+            let Pin { directory, snapshot, until, reload, bytes, .. } = pin;
             let (path, is_table) = (directory.to_string(), snapshot.is_some());
-            (PinReport { path, is_table, bytes, until }, reload)
+            (PinReport { path, is_table, bytes, until, zones }, reload)
         };
         self.pins().into_values().filter(Pin::is_held).map(describe).collect()
     }
 
-    /// Returns the size of the pins that have no file in common with `path`.
-    pub(crate) fn bytes_beside(&self, path: &Path) -> u64 {
+    /// Returns the size of a zone's pins that have no file in common with `path`.
+    pub(crate) fn bytes_beside(&self, path: &Path, zone: &str) -> u64 {
         let mut pins: Vec<_> = self.pins().into_values().filter(Pin::is_held).collect();
+        pins.retain(|it| zones::selects(it.zones(), zone));
         pins.retain(|it| !is_within(&it.directory, path) && !is_within(path, &it.directory));
         let is_inner =
             |pin: &Pin| pins.iter().any(|it| it != pin && it.directory.covers(&pin.directory));
@@ -231,8 +241,14 @@ impl Pins {
             let mounts = self.filesystem.mounts();
             let mount = mounts.iter().max_by_key(|it| it.is_shared);
             let root = mount.and_then(|it| format!("/{}", it.name).parse().ok());
-            let room =
-                |path| self.filesystem.admin().room(RoomRequest { path, key: None, pins: true });
+            let room = |path| {
+                self.filesystem.admin().room(RoomRequest {
+                    path,
+                    key: None,
+                    pins: true,
+                    zone: None,
+                })
+            };
             let members = Some((peers(), root.as_ref().and_then(room)));
             if self.filesystem.clock().timeout(POLL_INTERVAL, changes.changed()).await.is_some() {
                 continue;
@@ -267,6 +283,11 @@ impl Pins {
         pins.filter(|(_, pin)| applies(pin)).map(current).collect()
     }
 
+    /// Returns whether a pin protects files in this node's zone.
+    fn is_in_zone(&self, pin: &Pin) -> bool {
+        zones::selects_local(&self.filesystem, &pin.directory.mount, pin.zones())
+    }
+
     fn rules(&self) -> Vec<RuleReport> {
         self.map.snapshot().iter().filter_map(|(_, entry)| entry.parse()).collect()
     }
@@ -296,10 +317,10 @@ impl Pins {
         if applied.changed.is_empty() && applied.rules.as_ref() == Some(&rules) {
             return Ok(());
         }
-        let pinned = applied.tables.values().filter(|it| it.pin.snapshot.is_some());
+        let here = applied.tables.values().filter(|it| self.is_in_zone(&it.pin));
+        let pinned = here.clone().filter(|it| it.pin.snapshot.is_some());
         let tables = pinned.map(|it| (it.pin.directory.clone(), Arc::clone(&it.files))).collect();
-        let held =
-            applied.tables.values().filter(|it| it.pin.is_held() && it.pin.snapshot.is_none());
+        let held = here.filter(|it| it.pin.is_held() && it.pin.snapshot.is_none());
         let directories = held.map(|it| it.pin.directory.clone()).collect();
         let changed = applied.changed.iter().cloned().collect();
         let pinned = CachePolicy { tables, directories, rules: rules.clone(), changed };
@@ -326,6 +347,11 @@ impl Pins {
 impl Pin {
     fn is_held(&self) -> bool {
         self.snapshot.is_some() || self.reload.is_some()
+    }
+
+    /// Returns the zones that the pin is limited to, if any.
+    fn zones(&self) -> &[String] {
+        self.reload.as_ref().map_or(&[], |reload| &reload.zones)
     }
 
     fn released(self) -> Self {

@@ -26,8 +26,10 @@ pub(crate) const FINISHED: u8 = 5;
 pub(crate) const FILTER_REVISION: u8 = 1;
 /// The revision of a job whose nodes must also hold leases.
 pub(crate) const LEASE_REVISION: u8 = 2;
-/// The revision of a load whose nodes must know all its rounds. This release knows no later one.
+/// The revision of a load whose nodes must know all its rounds.
 pub(crate) const LOAD_REVISION: u8 = 3;
+/// The revision of a load whose nodes must fill other zones too. This release knows no later one.
+pub(crate) const ZONE_REVISION: u8 = 4;
 
 impl TrackedJob {
     /// Returns the round in progress, or [`FINISHED`]. `is_needed` selects the rounds after the

@@ -12,4 +12,4 @@ mod tests;
 
 pub use cost::arbiter;
 pub use key::Slot;
-pub use table::{OWNERS_MAX, Ring, SLOT_BITS};
+pub use table::{OWNERS_MAX, Ring, SLOT_BITS, owners_among};

@@ -89,6 +89,15 @@ impl Ring {
     }
 }
 
+/// Returns what [`Ring::owners`] would for the ring of `members`, without building its table. The
+/// time is linear in the members, whose ids must be distinct.
+pub fn owners_among<'a>(members: impl Iterator<Item = &'a Member>, slot: Slot) -> Vec<WorkerId> {
+    let contenders: Vec<_> = members.map(|it| RingCandidate::new(it.id, it.weight)).collect();
+    let mut owners = Vec::new();
+    cheapest(slot_seed(slot.0.into()), &contenders, &mut owners);
+    owners
+}
+
 /// Appends the cheapest contenders to `owners`, cheapest first.
 fn cheapest(seed: u64, contenders: &[RingCandidate], owners: &mut Vec<WorkerId>) {
     if let [only] = contenders {

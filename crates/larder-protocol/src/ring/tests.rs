@@ -10,7 +10,7 @@ use larder_core::{Clock, FileId, Random, SegmentIndex};
 use proptest::prelude::{ProptestConfig, any, prop, proptest};
 use serde_json::{Value, json};
 
-use super::{OWNERS_MAX, Ring, SLOT_BITS, key::Slot};
+use super::{OWNERS_MAX, Ring, SLOT_BITS, key::Slot, owners_among};
 use crate::member::{Member, WorkerId};
 
 /// Set this variable to regenerate `proto/ring.json`. Any change to that file moves data in every
@@ -222,5 +222,16 @@ fn a_ring_that_is_derived_from_another_equals_a_new_one() {
         let members = membership(members.iter().copied());
         ring = ring.with_members(members.iter().collect());
         assert!(ring.slots().eq(Ring::new(&members).slots()), "{members:?}");
+    }
+}
+
+#[test]
+fn the_owners_of_one_slot_are_those_of_the_table() {
+    for count in [0_u32, 1, 2, 7] {
+        let members = membership((1..=count).rev().map(|id| (u64::from(id), 10 * id)));
+        let ring = Ring::new(&members);
+        for slot in (0..=u16::MAX).step_by(97).map(Slot) {
+            assert_eq!(owners_among(members.iter(), slot), ring.owners(slot));
+        }
     }
 }

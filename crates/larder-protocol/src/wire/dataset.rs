@@ -4,6 +4,8 @@
 use larder_core::{Path, Priority, UnixMillis};
 use serde::{Deserialize, Serialize};
 
+use super::zone::{Zone, ZoneReport};
+
 /// A path rule, and the cache usage of the files it covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleReport {
@@ -41,6 +43,9 @@ pub struct PinReport {
     pub bytes: u64,
     /// When the pin ends, unless it lasts until it is released.
     pub until: Option<UnixMillis>,
+    /// The zones that the pin applies to. If empty, all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<String>,
 }
 
 /// How much of a directory the cluster has cached.
@@ -54,13 +59,13 @@ pub struct DatasetReport {
     pub is_size_estimated: bool,
     /// The number of files whose cached bytes were counted.
     pub checked_files: u64,
-    /// The fraction of the bytes that is cached.
+    /// The fraction of the bytes that is cached, in the zone that has the least.
     pub cached: f64,
     /// The error of `cached`, at a confidence of 95 %.
     pub error: f64,
     /// The requests that a load would send, without listings.
     pub load_requests: u64,
-    /// The bytes that a load would fetch.
+    /// The bytes that a load would fetch, for all zones together.
     pub load_bytes: u64,
     /// The price of both, if the mount has prices.
     pub load_cost: Option<f64>,
@@ -70,9 +75,12 @@ pub struct DatasetReport {
     pub pins: Vec<PinReport>,
     /// The rule that applies to it on this node.
     pub rule: Option<RuleReport>,
+    /// The zones that were measured. Empty in a cluster without zones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<ZoneReport>,
 }
 
-/// Asks how many bytes of a load the cluster can keep at most.
+/// Asks how many bytes of a load one zone can keep at most.
 #[derive(Debug, Clone, Copy)]
 pub struct RoomRequest<'a> {
     /// The file or directory.
@@ -81,4 +89,6 @@ pub struct RoomRequest<'a> {
     pub key: Option<&'a str>,
     /// Whether it is to be pinned.
     pub pins: bool,
+    /// The zone, if it is not this node's.
+    pub zone: Option<&'a Zone>,
 }

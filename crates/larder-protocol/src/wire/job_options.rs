@@ -78,6 +78,9 @@ pub struct JobOptions {
     /// The access key whose share of the cache a load counts against.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<String>,
+    /// The zones that a load fills, and that its pin applies to. If empty, all of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<String>,
     /// A load caches only the names, lengths and versions of files, on the node that starts it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_metadata_only: bool,

@@ -155,13 +155,15 @@ pub struct LoadRequest {
     /// Whether the store must confirm the version even if the cached metadata is fresh. The same
     /// request returns the data.
     pub revalidates: bool,
+    /// Another zone, whose owners load the file instead of those in this node's zone.
+    pub zone: Option<String>,
 }
 
 impl LoadRequest {
     /// Creates a request to load an entire file.
     pub fn whole(path: Path) -> Self {
         let (at_owners, is_handover, revalidates) = Default::default();
-        Self { path, part: None, at_owners, is_handover, predictor: None, revalidates }
+        Self { path, part: None, at_owners, is_handover, predictor: None, revalidates, zone: None }
     }
 }
 

@@ -27,3 +27,4 @@ mod stat;
 pub mod table;
 pub mod waiting;
 pub mod write;
+pub mod zone;

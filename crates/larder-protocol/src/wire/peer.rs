@@ -21,6 +21,7 @@ use super::{
     interest::{Declaration, InterestReply, InterestRequest},
     message::{FreeReply, FreeRequest, ListPage, ListRequest, LoadReply},
     move_lock::{LockReply, MoveLock},
+    zone::Zone,
 };
 use crate::{member::WorkerId, ring::Slot};
 
@@ -304,6 +305,21 @@ pub trait Peers: Debug + Send + Sync {
     /// As [`Peers::owner`], but first waits a few seconds for an owner that has just gone away.
     async fn settled_owner(&self, slot: Slot) -> Option<WorkerId> {
         self.owner(slot)
+    }
+
+    /// Returns the zones by name. Empty if no node has a zone.
+    fn zones(&self) -> Vec<Zone> {
+        Vec::new()
+    }
+
+    /// As [`Peers::settled_owner`], in another zone. `None` if no owner there is reachable.
+    async fn settled_owner_in(&self, _zone: &str, _slot: Slot) -> Option<WorkerId> {
+        None
+    }
+
+    /// Returns the reachable nodes of another zone that its readers get `slot` from, best first.
+    fn holders_in(&self, _zone: &str, _slot: Slot) -> Vec<WorkerId> {
+        Vec::new()
     }
 
     /// Returns the address of another node, if it is known.

@@ -31,6 +31,7 @@ use super::{
         AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
         OpenUpload, Removal, UploadRequest, WriteRequest,
     },
+    zone::Zone,
 };
 
 /// A listener for files that are deleted or overwritten.
@@ -251,9 +252,20 @@ pub trait AdminService: Send + Sync + Debug {
 
     /// Returns everything known about one file, without querying the store.
     async fn explain(&self, request: StatRequest) -> Result<Explanation>;
-    /// Returns how many bytes of a version are cached on this node or on their owners.
-    async fn cached_bytes(&self, _path: &Path, _status: &FileStatus) -> Result<u64> {
+    /// Returns how many bytes of a version are cached on this node or on their owners. With
+    /// `zone`, only the owners in that other zone count.
+    async fn cached_bytes(
+        &self,
+        _path: &Path,
+        _status: &FileStatus,
+        _zone: Option<&str>,
+    ) -> Result<u64> {
         Ok(0)
+    }
+
+    /// Returns the zones that cache a mount. Empty if no node has a zone, or the mount is private.
+    fn zones(&self, _mount: &MountName) -> Vec<Zone> {
+        Vec::new()
     }
 
     /// Returns the most bytes that a load can leave in the cache, and what limits them.

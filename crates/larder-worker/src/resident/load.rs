@@ -39,22 +39,22 @@ const PEER_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const PEER_PROGRESS_LENGTH_MIN: u64 = 1 << 20;
 
 /// A request that an owner drops as it dies, one that finds it gone, and one to its successor.
-const OWNER_ATTEMPTS: usize = 3;
+pub(super) const OWNER_ATTEMPTS: usize = 3;
 /// Number of pieces of one file that are loaded concurrently.
-const CONCURRENT_PIECES: usize = 4;
+pub(super) const CONCURRENT_PIECES: usize = 4;
 
 /// The intent of a load that needs only a file's metadata.
-const METADATA: OpenIntent = OpenIntent { urgency: Urgency::Bulk, ..OpenIntent::STAT };
+pub(super) const METADATA: OpenIntent = OpenIntent { urgency: Urgency::Bulk, ..OpenIntent::STAT };
 
 /// Loads files into the cache, either on this node or on the nodes that own them.
 #[derive(Debug)]
 pub(crate) struct Loader {
     pub(super) mounts: Arc<WorkerMounts>,
     pub(super) pages: Arc<PageStore>,
-    clock: Clock,
-    metadata: Arc<MetadataCache>,
-    invalidator: Arc<Invalidator>,
-    router: Arc<PeerRouter>,
+    pub(super) clock: Clock,
+    pub(super) metadata: Arc<MetadataCache>,
+    pub(super) invalidator: Arc<Invalidator>,
+    pub(super) router: Arc<PeerRouter>,
     pub(super) rules: Arc<RuleEngine>,
     fetcher: Arc<Fetcher>,
     pub(super) opener: Arc<Opener>,
@@ -88,6 +88,9 @@ impl Loader {
         let complete = OpenIntent { attributes: Some(MissingAttributes::Checksums), ..METADATA };
         request.revalidates = request.revalidates
             && !self.opener.knows_write_once(&mount, &request.path, complete).await;
+        if let Some(zone) = &request.zone {
+            return Box::pin(self.in_zone(zone, &mount, &request.path)?.load(&request)).await;
+        }
         match self.router.peers(&mount).filter(|_| request.at_owners) {
             Some(peers) if request.revalidates => self.load_current(&mount, peers, request).await,
             Some(peers) => self.load_at_owners(&mount, peers, request).await,
@@ -356,7 +359,7 @@ impl Loader {
     }
 }
 
-fn add(mut one: LoadReply, other: LoadReply) -> LoadReply {
+pub(super) fn add(mut one: LoadReply, other: LoadReply) -> LoadReply {
     one += other;
     one
 }

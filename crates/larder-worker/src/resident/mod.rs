@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Manages the data cached on this machine: loading files (`load`, `prefetch`), dropping them
 //! (`free`, `purge`, `orphans`), the cache directories (`directories`, `disks`), and the page
-//! store's segment index (`index`).
+//! store's segment index (`index`). `zones` has the nodes of other zones load files.
 
 mod directories;
 pub(crate) mod disks;
@@ -11,6 +11,7 @@ mod load;
 mod orphans;
 mod prefetch;
 mod purge;
+mod zones;
 
 pub(crate) use directories::CacheDirectories;
 pub(crate) use free::Evictor;

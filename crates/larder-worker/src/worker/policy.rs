@@ -44,11 +44,12 @@ impl Worker {
     /// Returns an upper bound only, because the files may be spread unevenly.
     pub(super) fn room_for(
         &self,
-        RoomRequest { path, key, pins }: RoomRequest<'_>,
+        RoomRequest { path, key, pins, zone }: RoomRequest<'_>,
     ) -> Option<(u64, String)> {
         let (rules, own) = (self.rules.current(), self.serving_capacity().max(1));
         let is_shared = self.mounts.get(&path.mount).ok()?.record.is_shared;
-        let (total, nodes) = if is_shared { self.cluster_capacity() } else { (own, 1) };
+        let local = || if is_shared { self.cluster_capacity() } else { (own, 1) };
+        let (total, nodes) = zone.map_or_else(local, |it| (it.capacity_bytes, it.owners));
         if pins {
             let room = rules.pin_limit(own) as f64 / own as f64 * total as f64;
             return Some((room as u64, "the room that is left for pins".to_owned()));

@@ -30,6 +30,7 @@ use larder_protocol::wire::{
         AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
         OpenUpload, Removal, UploadRequest, WriteRequest,
     },
+    zone::Zone,
 };
 
 use super::Worker;
@@ -253,8 +254,22 @@ impl AdminService for Worker {
         self.explainer.handle_explain(&request.path).await
     }
 
-    async fn cached_bytes(&self, path: &Path, status: &FileStatus) -> Result<u64> {
-        Ok(self.loader.cached_bytes(&*self.mounts.get(&path.mount)?, path, status).await)
+    async fn cached_bytes(
+        &self,
+        path: &Path,
+        status: &FileStatus,
+        zone: Option<&str>,
+    ) -> Result<u64> {
+        let mount = self.mounts.get(&path.mount)?;
+        Ok(match zone {
+            Some(zone) => self.loader.in_zone(zone, &mount, path)?.cached_bytes(status).await,
+            None => self.loader.cached_bytes(&mount, path, status).await,
+        })
+    }
+
+    fn zones(&self, mount: &MountName) -> Vec<Zone> {
+        let peers = self.mounts.get(mount).ok().and_then(|mount| self.router.peers(&mount));
+        peers.map(|peers| peers.zones()).unwrap_or_default()
     }
 
     fn room(&self, request: RoomRequest<'_>) -> Option<(u64, String)> {

@@ -3,8 +3,11 @@
 
 use std::path::Path;
 
-use larder_client::dataset::{DatasetReport, PinReport, RuleReport};
-use larder_control::PathBody;
+use larder_client::{
+    dataset::{DatasetReport, PinReport, RuleReport},
+    zone::ZoneReport,
+};
+use larder_control::{DatasetBody, PathBody};
 use larder_core::ByteSize;
 use larder_worker::RulePath;
 
@@ -15,9 +18,13 @@ use crate::{
     output::{self, Format},
 };
 
-pub(super) async fn fetch(state: &Path, path: &str, warm: bool) -> CliResult<DatasetReport> {
+pub(super) async fn fetch(
+    state: &Path,
+    body: &DatasetBody,
+    warm: bool,
+) -> CliResult<DatasetReport> {
     let route = if warm { "/v1/dataset/confirm" } else { "/v1/dataset" };
-    Ok(server::post_long_running(state, route, &PathBody { path: path.to_owned() }).await?)
+    Ok(server::post_long_running(state, route, body).await?)
 }
 
 pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
@@ -27,7 +34,11 @@ pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
         true => format!(", ± {error} by a sample of {} files", it.checked_files),
         false => String::new(),
     };
-    let cached = display::percent(Some((it.cached * 1e3).floor() / 1e3));
+    let place = match it.zones.as_slice() {
+        [] => "the cluster",
+        [_] => "the zone",
+        _ => "the coldest zone",
+    };
     let pins = it.pins.iter().map(describe_pin).reduce(|all, it| format!("{all}; {it}"));
     let pins = pins.as_deref().unwrap_or("no; `larder load --pin` would do that");
     let cost = it.load_cost.map(|it| format!(", at a cost of {}", display::cost(Some(it))));
@@ -35,11 +46,12 @@ pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
     let mut lines = vec![
         format!("path       {path}"),
         format!("size       {about}{}, {}", display::count(it.files, "file"), ByteSize(it.bytes)),
-        format!("cached     {cached} in the cluster{sample}"),
+        format!("cached     {} in {place}{sample}", cached_percent(it.cached)),
         format!("pinned     {pins}"),
         format!("rule       {}", it.rule.as_ref().map_or("none".to_owned(), display::rule)),
         format!("to load    {} in {requests}", ByteSize(it.load_bytes)),
     ];
+    lines.extend(it.zones.iter().map(describe_zone));
     lines.extend(it.loading.iter().map(|id| format!("loading    job {id}")));
     lines.join("\n")
 }
@@ -85,9 +97,28 @@ pub(super) async fn rules(state: &Path, change: Option<RulesCommand>, format: Fo
     }
 }
 
-fn describe_pin(PinReport { path, is_table, bytes, until }: &PinReport) -> String {
+/// Rounds down, so that 100% means that nothing is missing.
+fn cached_percent(fraction: f64) -> String {
+    display::percent(Some((fraction * 1e3).floor() / 1e3))
+}
+
+fn describe_zone(ZoneReport { name, is_reachable, cached, load_bytes }: &ZoneReport) -> String {
+    let state = match is_reachable {
+        true => format!("{} cached, {} to load", cached_percent(*cached), ByteSize(*load_bytes)),
+        false => "unreachable".to_owned(),
+    };
+    format!("zone       '{}': {state}", display::sanitize(name))
+}
+
+fn describe_pin(PinReport { path, is_table, bytes, until, zones }: &PinReport) -> String {
     let (path, kind) = (display::sanitize(path), if *is_table { " (a table)" } else { "" });
     let size = if *bytes > 0 { format!(", {},", ByteSize(*bytes)) } else { String::new() };
     let until = until.map_or("it is released".into(), display::timestamp);
-    format!("{path}{kind}{size} until {until}")
+    let names: Vec<_> = zones.iter().map(|it| format!("'{}'", display::sanitize(it))).collect();
+    let zones = match names.as_slice() {
+        [] => String::new(),
+        [name] => format!(" in zone {name}"),
+        names => format!(" in zones {}", names.join(", ")),
+    };
+    format!("{path}{kind}{zones}{size} until {until}")
 }

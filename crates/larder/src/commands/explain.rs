@@ -9,7 +9,7 @@ use larder_core::ByteSize;
 use serde::Serialize;
 
 use super::{datasets, display, server, single_file::is_directory, waiting_requests};
-use larder_control::ExplainResponse;
+use larder_control::{DatasetBody, ExplainResponse};
 
 use crate::{
     arguments::Explain,
@@ -30,7 +30,7 @@ struct ExplainOutput<'a> {
 
 pub(super) async fn run(
     state: &Path,
-    Explain { path, warm, .. }: &Explain,
+    Explain { path, warm, zones, .. }: &Explain,
     format: Format,
 ) -> CliResult {
     let response: ExplainResponse = server::get(state, "/v1/explain", &[("path", path)]).await?;
@@ -40,8 +40,9 @@ pub(super) async fn run(
         tokio::time::timeout(Duration::from_secs(2), is_directory(state, &explanation.path));
     let is_directory = explanation.status.is_none() && directory_check.await == Ok(true);
     let is_directory = is_directory || explanation.path.key.is_root();
-    let dataset =
-        if is_directory || *warm { Some(datasets::fetch(state, path, *warm).await?) } else { None };
+    let body = DatasetBody { path: path.clone(), zones: zones.clone() };
+    let is_dataset = is_directory || *warm || !zones.is_empty();
+    let dataset = if is_dataset { Some(datasets::fetch(state, &body, *warm).await?) } else { None };
     let is_cold = dataset.as_ref().is_some_and(|it| it.cached < 1.0 || it.loading.is_some());
     let verdict = if *warm && is_cold {
         Err(CliError::failed(format!("{path} is not warm")))

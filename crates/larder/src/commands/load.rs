@@ -12,6 +12,7 @@ pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> CliR
     let (table, pin_seconds) = (options.table(), options.pin_seconds());
     let Load { path, detach, mut choose } = options.job;
     (choose.table, choose.pin_seconds, choose.share) = (table, pin_seconds, options.key);
+    choose.zones = options.zones;
     let (choose, missing) = (&choose, &format!("no files found at or under {path}"));
     let (work, seen) = (JobKind::Load { path }, None);
     JobSubmission { state, work, seen, choose, missing, detach, format }.run().await
