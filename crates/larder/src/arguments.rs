@@ -199,6 +199,8 @@ pub(crate) struct Up {
     /// which may run in another container. Unmounts if neither is running within 15 seconds.
     #[arg(long)]
     pub(crate) keep_mount: bool,
+    #[command(flatten)]
+    pub(crate) kubernetes: crate::up::KubernetesArgs,
     /// Only check that this command could replace the running server, which is described in JSON.
     #[arg(long, hide = true)]
     pub(crate) preflight: Option<String>,

@@ -160,6 +160,8 @@ pub(crate) fn apply(
     let path =
         |it: &Option<PathBuf>| it.as_deref().map(|it| path_to_str(it).map(Value::from)).transpose();
     let join = (!overrides.join.is_empty()).then(|| overrides.join.clone().into());
+    // Kubernetes sets the variable to the empty string if the pod has no zone label.
+    let zone = overrides.zone.clone().filter(|it| !it.is_empty());
     for (flag, section, name, value) in [
         ("keep_free", "", "keep_free_percent", Ok(overrides.keep_free.map(Value::from))),
         ("s3", "s3", "listen", text(&overrides.s3)),
@@ -168,6 +170,7 @@ pub(crate) fn apply(
         ("peer_listen", "cluster", "listen", text(&overrides.peer_listen)),
         ("peer_advertise", "cluster", "advertise", text(&overrides.peer_advertise)),
         ("join", "cluster", "join", Ok(join)),
+        ("zone", "cluster", "zone", text(&zone)),
         ("cache_only", "cluster", "cache_only", Ok(overrides.cache_only.then_some(true.into()))),
         ("cluster_key", "cluster", "key_file", path(&overrides.cluster_key)),
     ] {

@@ -35,6 +35,9 @@ pub(crate) struct Overrides {
     /// Join a cluster through the node at HOST:PORT. May be repeated.
     #[arg(long, value_name = "HOST:PORT", help_heading = OVERRIDES)]
     pub(crate) join: Vec<String>,
+    /// Zone of this node. Nodes read only from peers in their own zone. An empty name is ignored.
+    #[arg(long, value_name = "NAME", env = "LARDER_ZONE", help_heading = OVERRIDES)]
+    pub(crate) zone: Option<String>,
     /// Cache what this node reads, but own no share of the cluster's data.
     #[arg(long, help_heading = OVERRIDES)]
     pub(crate) cache_only: bool,

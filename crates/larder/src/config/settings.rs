@@ -221,7 +221,8 @@ settings! {
         /// Encrypt traffic between nodes. When enabled, the node rejects unencrypted connections.
         tls: bool = false,
         /// Zone of this node, for networks that charge for cross-zone traffic. Nodes read only from
-        /// peers in their own zone, so each zone fetches from the store once.
+        /// peers in their own zone, so each zone fetches from the store once. Loads and pins cover
+        /// [every zone](cluster.md#zones).
         zone: Option<String>,
         /// Cache what this node reads, but own no share of the cluster's data, so that nothing
         /// moves when the node comes or goes.

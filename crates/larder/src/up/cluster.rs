@@ -39,7 +39,7 @@ pub(super) struct PendingJoin {
 /// Fails if the address cannot be bound or is unreachable, or the key is missing.
 pub(super) fn join(
     config: &Config,
-    id: WorkerId,
+    (id, zone): (WorkerId, String),
     caches: &[ResolvedCache],
     state: &StateDirectory,
     clock: &Clock,
@@ -61,7 +61,6 @@ pub(super) fn join(
     let join = settings.join.clone().unwrap_or_default();
     let key = key_of(settings)?;
     let front_end = PeerFrontEnd::bind(address, key.clone())?;
-    let zone = settings.zone.clone().unwrap_or_default();
     let address = settings.advertise.clone().unwrap_or(front_end.address()?.to_string());
     let me = Member { address, zone, id, weight, ..Member::default() };
     let (tls, clock) = (settings.tls, clock.clone());

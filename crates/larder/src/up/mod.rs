@@ -21,6 +21,7 @@ mod feeds;
 mod front_ends;
 mod handover;
 mod inspection;
+mod kubernetes;
 mod lock_host;
 mod mounts;
 mod own_files;
@@ -58,6 +59,7 @@ use larder_worker::{Rule, Worker};
 use tokio::task::JoinSet;
 
 pub(crate) use cluster::check_peer_address;
+pub(crate) use kubernetes::KubernetesArgs;
 pub(crate) use mounts::{add_saved_mounts, open_stores};
 pub(crate) use precondition_probe::probe_preconditions;
 pub(crate) use preflight::run as preflight;
@@ -158,6 +160,8 @@ fn run_with(
         let hangups = ReloadSignal::listen()?;
         deferred.deliver();
         spawn_service(crate::machine::purge_freed_memory(Clock::system()));
+        let zone =
+            options.kubernetes.resolve_zone(effective.config.cluster.zone.as_deref()).await?;
         let takeover =
             Takeover::begin(&effective.config, &state, Arc::clone(invocation), options.keep_mount)?;
         if let Some(point) =
@@ -166,7 +170,7 @@ fn run_with(
             takeover.mark(point)?;
         }
         let descriptors = descriptors.soft;
-        let context = ServeContext { log, effective, state, descriptors, format, hangups };
+        let context = ServeContext { log, effective, state, zone, descriptors, format, hangups };
         serve(context, takeover, &mut signals).await
     });
     if matches!(outcome, Ok(Ending::HandOver | Ending::KeepMount | Ending::Restart)) {
@@ -183,6 +187,7 @@ struct ServeContext<'a> {
     log: &'a LogGuard,
     effective: EffectiveConfig,
     state: StateDirectory,
+    zone: String,
     descriptors: u64,
     format: Format,
     hangups: ReloadSignal,
@@ -193,13 +198,13 @@ async fn serve(
     takeover: Takeover,
     signals: &mut ShutdownSignals,
 ) -> CliResult<Ending> {
-    let ServeContext { log, effective, state, descriptors, format, mut hangups } = context;
+    let ServeContext { log, effective, state, zone, descriptors, format, mut hangups } = context;
     let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
     let state = Arc::new(state);
     let caches = caches::resolve(&effective.config.cache, &state)?;
     let id = state.worker_id()?;
     let config = &effective.config;
-    let cluster = cluster::join(config, id, &caches, &state, &clock)?;
+    let cluster = cluster::join(config, (id, zone), &caches, &state, &clock)?;
     let (budget, schedules) = (memory_budget(config), schedules::from_config(config)?);
     let telemetry =
         Telemetry::start(&metrics.requests, config.log.slow_request.0, &id.to_string(), &clock);
