@@ -61,6 +61,16 @@ server:
       fsGroupChangePolicy: OnRootMismatch
       seccompProfile: {type: RuntimeDefault}
 
+# Give each pod the zone of its machine, and keep the Service's traffic in the client's zone.
+# Each zone then caches its own copy of the data, so its servers need room for all of it.
+zones:
+  enabled: false
+  # pod: the pod's own zone label, which Kubernetes sets from 1.35 on. node: each pod reads its Node
+  # from the API server. auto: by the version of the cluster.
+  source: auto
+  # With the source `node`, create the ClusterRole that lets the pods get nodes.
+  createRole: true
+
 # A DaemonSet: one extra node per machine, which serves the FUSE mount at `path`/data.
 mount:
   # Implied by csi.enabled.

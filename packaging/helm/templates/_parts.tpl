@@ -20,11 +20,20 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 - --join={{ include "larder.name" . }}-peers.{{ .Release.Namespace }}.svc:9712
 - --peer-listen=0.0.0.0:9712
 - --peer-advertise=$(POD_IP):9712
+{{- if eq (include "larder.zoneSource" .) "node" }}
+- --zone-from-node=$(NODE_NAME)
+{{- end }}
 {{- end }}
 
 {{- define "larder.env" -}}
 - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
 - {name: LARDER_STATE, value: /var/lib/larder/state}
+{{- with include "larder.zoneSource" . }}
+- {name: LARDER_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+{{- if eq . "node" }}
+- {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+{{- end }}
+{{- end }}
 {{- range .Values.env }}
 - {{ toJson . }}
 {{- end }}

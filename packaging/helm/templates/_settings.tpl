@@ -92,7 +92,12 @@ serviceAccountName: {{ quote . }}
 {{- if .Values.server.hostPath }}{{ $apart = dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term) }}{{ end }}
 {{- $pod := .Values.server.pod | default dict | deepCopy }}
 {{- $_ := set $pod "affinity" (include "larder.override" (list (dict "podAntiAffinity" $apart) $pod.affinity) | fromYaml) }}
-{{- include "larder.override" (list (include "larder.pod.node" . | fromYaml) $pod) }}
+{{- $defaults := include "larder.pod.node" . | fromYaml }}
+{{- if (.Values.zones).enabled }}
+{{- $spread := dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" (dict "matchLabels" $labels) }}
+{{- $_ = set $defaults "topologySpreadConstraints" (list $spread) }}
+{{- end }}
+{{- include "larder.override" (list $defaults $pod) }}
 {{- end }}
 
 {{/* Without hostPID the mount can't tell that a writer was killed, and would upload its partial file. */}}

@@ -3,12 +3,12 @@ kind: Service
 metadata:
   name: {{ include "larder.name" . }}
   labels: {{- include "larder.labels" . | nindent 4 }}
-  annotations: {{ (.Values.service).annotations | default dict | toJson }}
+  annotations: {{ include "larder.serviceAnnotations" . | fromYaml | toJson }}
 spec:
   {{- with (.Values.service).type }}
   type: {{ . }}
   {{- end }}
-  {{- with (.Values.service).spec }}
+  {{- with include "larder.serviceSpec" . | fromYaml }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
   selector: {{- include "larder.labels" . | nindent 4 }}

@@ -157,6 +157,44 @@ def test_only_what_is_named_is_exposed():
     assert clients == {"ports": [{"port": 9710}, {"port": 9711}]}
 
 
+def variables(workload):
+    return {it["name"]: it.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath") for it in pod_of(workload)["containers"][0]["env"]}
+
+
+@HELM
+def test_zones_are_off_unless_the_values_ask_for_them():
+    for version in ("1.30.0", "1.35.0"):
+        rendered = render(CHART, "--kube-version", version, csi=ON, fluid=ON)
+        assert rendered.returncode == 0 and not re.search("zone|trafficDistribution|topology-mode", rendered.stdout, re.IGNORECASE)
+
+
+@HELM
+@pytest.mark.parametrize(("version", "reads_node", "distribution"), [
+    ("1.35.0", False, "PreferSameZone"), ("1.34.1-eks-1", True, "PreferSameZone"), ("1.31.0-gke.1", True, "PreferClose"), ("1.30.9", True, None)])
+def test_pods_get_their_zone_and_the_service_stays_in_it(version, reads_node, distribution):
+    made = resources(CHART, "--kube-version", version, zones=ON, csi=ON)
+    for workload in (made["StatefulSet"], made["DaemonSet-mount"]):
+        assert variables(workload)["LARDER_ZONE"] == "metadata.labels['topology.kubernetes.io/zone']"
+        assert ("--zone-from-node=$(NODE_NAME)" in arguments(workload)) == (variables(workload).get("NODE_NAME") == "spec.nodeName") == reads_node
+    assert ("ClusterRole.default.zone" in made) == ("ClusterRoleBinding.default.zone" in made) == reads_node
+    assert made["Service"]["spec"].get("trafficDistribution") == distribution
+    assert made["Service"]["metadata"]["annotations"] == ({} if distribution else {"service.kubernetes.io/topology-mode": "Auto"})
+    assert [it["topologyKey"] for it in pod_of(made["StatefulSet"])["topologySpreadConstraints"]] == ["topology.kubernetes.io/zone"]
+
+
+@HELM
+def test_the_defaults_of_zones_yield_to_the_values():
+    by_node = {**ON, "source": "node"}
+    made = resources(zones=by_node, mount=ON, service={"spec": {"trafficDistribution": "PreferSameNode"}},
+                     server={"pod": {"serviceAccountName": "own", "topologySpreadConstraints": []}})
+    assert made["Service"]["spec"]["trafficDistribution"] == "PreferSameNode" and pod_of(made["StatefulSet"])["topologySpreadConstraints"] == []
+    assert made["ClusterRole.default.zone"]["rules"] == [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]
+    assert [it["name"] for it in made["ClusterRoleBinding.default.zone"]["subjects"]] == ["own", "default"]
+    assert "ClusterRole.default.zone" not in resources(zones={**by_node, "createRole": False})
+    assert "can't read their Node" in render(zones=by_node, fluid=ON).stderr
+    assert "LARDER_ZONE" in str(resources(zones={**ON, "source": "pod"}, fluid=ON)["ThinRuntimeProfile"])
+
+
 def test_board_and_alerts_are_promql_over_metrics_that_there_are(make_larder, origin, bucket, tmp_path):
     (larder := make_larder({}, config=mount(f"s3://{bucket}", price_per_gib=1))).start()
     origin.s3.put_object(Bucket=bucket, Key="a", Body=b"a")
