@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use larder_client::{Caller, zone::Zone};
-use larder_core::{Error, Path, Result};
+use larder_core::{Error, Path, Result, UnixMillis};
 use larder_protocol::wire::{
     dataset::{DatasetReport, PinReport, RoomRequest, RuleReport},
     job::{Job, JobKind, JobOptions},
@@ -140,18 +140,24 @@ impl Jobs {
     pub(super) async fn reload_pins(self) {
         let mut peers = self.0.live_peers();
         let mut due = self.pins().first().map(|_| self.0.clock().elapsed() + SETTLING_TIME);
+        // The start or a change of members before this node knew of any pin, as when it joins.
+        let mut unaware_at =
+            due.is_none().then(|| (self.0.clock().elapsed(), self.0.clock().now()));
         loop {
             self.0.clock().tick(SETTLING_TIME / 10).await;
-            let now = self.0.clock().elapsed();
-            if std::mem::replace(&mut peers, self.0.live_peers()) != peers
-                && !self.pins().is_empty()
+            let (now, time) = (self.0.clock().elapsed(), self.0.clock().now());
+            if std::mem::replace(&mut peers, self.0.live_peers()) != peers {
+                match self.pins().is_empty() {
+                    true => unaware_at = Some((now, time)),
+                    false => due = Some(now + SETTLING_TIME),
+                }
+            }
+            if let Some((_, changed)) = unaware_at.take_if(|it| it.0 + SETTLING_TIME <= now)
+                && self.has_zone_pin_from_before(changed)
             {
-                due = Some(now + SETTLING_TIME);
+                due = due.or(Some(now));
             }
-            if due.take_if(|it| *it <= now).is_none() {
-                continue;
-            }
-            if peers.iter().any(|it| *it <= self.0.id) {
+            if due.take_if(|it| *it <= now).is_none() || peers.iter().any(|it| *it <= self.0.id) {
                 continue;
             }
             for spec in self.reloads() {
@@ -161,6 +167,20 @@ impl Jobs {
                 }
             }
         }
+    }
+
+    /// Returns whether a pin in a cluster of several zones has had no load since `time`. A new zone
+    /// has no previous owners to read from, so it depends on the reload.
+    fn has_zone_pin_from_before(&self, time: UnixMillis) -> bool {
+        let has_zones = |path: Path| self.0.filesystem.admin().zones(&path.mount).len() > 1;
+        let is_loaded = |pin: &PinReport| {
+            let is_pin = |path: &str| path.trim_end_matches('/') == pin.path.trim_end_matches('/');
+            self.reports().iter().any(|it| {
+                it.job.began >= time
+                    && matches!(&it.job.work, JobKind::Load { path } if is_pin(path))
+            })
+        };
+        self.pins().iter().any(|pin| pin.path.parse().is_ok_and(has_zones) && !is_loaded(pin))
     }
 
     /// Returns the jobs that load the pinned files again. Each reachable zone gets its own, so that
