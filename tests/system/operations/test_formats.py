@@ -147,3 +147,22 @@ def test_owners_in_a_directory_a_load_and_a_snapshot_of_the_past_open(make_larde
     assert [json.loads(it)["outcome"] for it in larder.cli("jobs", "--json").stdout.splitlines()] == ["done"] * 2
     snapshot = json.loads(larder.cli("snapshot", "list", "pond", "--json").stdout)
     assert (snapshot["at"], snapshot["bytes"]) == (1798715376000, 3)
+
+
+def test_a_job_and_a_pin_with_zones_open(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/zones-1.tar.gz", "-C", tmp_path], check=True)
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {"AWS_EC2_METADATA_DISABLED": "true"})
+    lines = lambda *words: [json.loads(it) for it in larder.cli(*words, "--json").stdout.splitlines()]
+    try:
+        larder.start()
+        assert [(it["choice"]["zones"], it["choice"]["revision"]) for it in lines("jobs")] == [(["a"], 4)]
+        # The id of the store's location depends on its path.
+        larder.cli("load", "/lake/set/a")
+        [location] = [it["places"]["lake"] for it in lines("jobs") if "set/a" in str(it["work"])]
+        larder.stop()
+        text = re.sub(r'(?<="location":")[^"]*', location, (larder.state / "pins").read_text().split("\n", 1)[1])
+        (larder.state / "pins").write_text(f"{crc32c(text)}\n{text}")
+        larder.start()
+        assert [(it["path"], it["zones"]) for it in lines("pins")] == [("/lake/set", ["a"])]
+    finally:
+        larder.stop()
