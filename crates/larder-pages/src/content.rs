@@ -39,13 +39,24 @@ impl IncomingData {
     pub(crate) const NONE: Self = Self { ownership: Ownership::Owned, growing: None };
 }
 
-/// Whether a lookup counts as a read for the eviction policy.
+/// What a lookup tells the eviction policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AccessKind {
-    /// The caller reads the range.
+pub enum AccessKind {
+    /// The caller reads a range that was read or written before.
     Read,
+    /// The caller is the first to read a range that was fetched ahead. That is no sign of reuse.
+    FirstRead,
     /// The caller only checks what is cached; the eviction policy is not updated.
     Peek,
+}
+
+/// Why data is cached for later reads, which decides what it displaces and for how long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoadKind {
+    /// A user has asked for it. It is evicted last.
+    Requested,
+    /// An epoch is expected to read it. It stays until its first read.
+    Predicted,
 }
 
 /// Identifies one backing file. A content that is removed and cached again gets a new incarnation.

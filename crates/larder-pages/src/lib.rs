@@ -40,11 +40,12 @@ mod unflushed;
 mod whole_file;
 
 pub use catalogue::{
+    accounts::PinAccount,
     class::{ClassRule, ClassUsage, ContentClass},
     directory::{DrainState, ScrubProgress},
     replicas::CachedPrefix,
 };
-pub use content::Ownership;
+pub use content::{AccessKind, LoadKind, Ownership};
 pub use curve::{AccountCurve, MissRatioCurve, MissRatioSampler, SCALES, SegmentRead};
 pub use disks::{DIRECTORIES_MAX, dry_run::check_directories};
 pub use evict::CacheSimulation;

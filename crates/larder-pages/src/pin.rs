@@ -15,7 +15,7 @@ use crate::{
         class::ClassNumber,
         segment::{PinTarget, PinnedSegment},
     },
-    content::AccessKind,
+    content::{AccessKind, LoadKind},
     evict::LaneIndex,
     fill::FillQueue,
     index::IndexKey,
@@ -63,9 +63,13 @@ impl Catalogue {
         }
         let start = wanted.start / EXTENT_PAGES * EXTENT_PAGES;
         let pinned = self.pin_untracked(key, start..wanted.end.next_multiple_of(EXTENT_PAGES))?;
-        if access == AccessKind::Read {
+        if access != AccessKind::Peek {
             self.reads += 1;
-            self.policy_handle(slot).touch(&mut self.policy, &read);
+            self.update_time();
+            match access {
+                AccessKind::Read => self.policy_handle(slot).touch(&mut self.policy, &read),
+                _ => self.policy_handle(slot).touch_first(&mut self.policy, &read),
+            }
             self.mark_if_loading(slot, &read);
         }
         Some(pinned)
@@ -88,11 +92,22 @@ impl Catalogue {
         Some(PinnedSegment { slot, directory, pages })
     }
 
-    /// Gives resident `pages` the priority of loaded data, if a user is loading their content.
+    /// Gives resident `pages` the priority of loaded data, if their content is being loaded.
     pub(crate) fn mark_if_loading(&mut self, slot: u32, pages: &PageSet) {
-        if self.loads.contains(&self.key_of(slot).content) {
-            self.policy_handle(slot).mark_loaded(&mut self.policy, pages);
+        if let Some(kind) = self.load_of(self.key_of(slot).content) {
+            self.policy_handle(slot).mark_loaded(&mut self.policy, pages, kind);
         }
+    }
+
+    /// Returns the strongest reason for which `content` is being loaded.
+    pub(crate) fn load_of(&self, content: ContentId) -> Option<LoadKind> {
+        let mut kinds = [LoadKind::Requested, LoadKind::Predicted].into_iter();
+        kinds.find(|kind| self.loads.contains(&(content, *kind)))
+    }
+
+    /// Tells the eviction policy the time.
+    pub(crate) fn update_time(&mut self) {
+        self.policy.set_time(self.clock.elapsed());
     }
 
     /// Releases one pin. If that leaves a small file's slot ready to be freed, returns its

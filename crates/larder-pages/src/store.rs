@@ -25,7 +25,7 @@ use crate::{
         directory::ScrubProgress,
         replicas::{self, CachedPrefix},
     },
-    content::{AccessKind, Ownership},
+    content::{AccessKind, LoadKind, Ownership},
     disks::disk::ShutdownState,
     fill::{self, CloseMode, OnIdle, PutCallback, QueuedPage},
     lookup,
@@ -122,12 +122,22 @@ impl PageStore {
         lookup::get(&self.shared, content, range, AccessKind::Peek)
     }
 
+    /// Like [`PageStore::get`], for any kind of access.
+    pub fn look_up(
+        &self,
+        content: FileContent,
+        range: ByteRange,
+        access: AccessKind,
+    ) -> Vec<RangePart> {
+        lookup::get(&self.shared, content, range, access)
+    }
+
     /// Until the guard is dropped, the pages of `content` that are put or read displace others.
     #[must_use]
-    pub fn begin_load(&self, content: ContentId) -> impl Send + use<'_> {
-        self.shared.catalogue().loads.push(content);
+    pub fn begin_load(&self, content: ContentId, kind: LoadKind) -> impl Send + use<'_> {
+        self.shared.catalogue().loads.push((content, kind));
         scopeguard::guard((), move |()| {
-            self.shared.catalogue().loads.extract_if(.., |it| *it == content).next();
+            self.shared.catalogue().loads.extract_if(.., |it| *it == (content, kind)).next();
         })
     }
 
@@ -144,7 +154,8 @@ impl PageStore {
 
     /// Returns the entire content as one extent at offset 0 of a local file that is an exact copy
     /// of it. Returns `None` unless every page is resident, the content is longer than two pages,
-    /// and the directory's limit for such extents allows it. Checksums are not verified.
+    /// and the directory's limit for such extents allows it. Checksums are not verified, and the
+    /// eviction policy is not updated.
     pub fn whole_file(&self, content: FileContent) -> Option<Extent> {
         whole_file::get(&self.shared, &self.whole_file_usage, content)
     }
@@ -282,9 +293,9 @@ impl PageStore {
         self.shared.catalogue().classify(content, class);
     }
 
-    /// Returns whether `content` is cached in `class`.
-    pub fn has_class(&self, content: ContentId, class: ContentClass) -> bool {
-        self.shared.catalogue().has_class(content, class)
+    /// Returns the rule of the class in which `content` is cached.
+    pub fn rule_of(&self, content: ContentId) -> Option<ClassRule> {
+        self.shared.catalogue().rule_of(content)
     }
 
     /// Returns the usage of each class that has a rule.

@@ -92,7 +92,7 @@ pub(crate) fn get(
         (directory, catalogue.directory_mut(directory).quota.capacity() / SHARE)
     };
     let share = WholeFileReservation::take(usage, directory, length, limit)?;
-    let parts = lookup::get(shared, content, ByteRange::new(0, length), AccessKind::Read);
+    let parts = lookup::get(shared, content, ByteRange::new(0, length), AccessKind::Peek);
     let whole = join(parts, length, share)?;
     shared.catalogue().mark_exposed(id);
     Some(whole)

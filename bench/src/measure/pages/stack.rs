@@ -68,6 +68,7 @@ impl Stack {
             is_shared: false,
             is_writable: false,
             stale_if_error: None,
+            is_requester_paid: false,
             prices: None,
         };
         let mounts = vec![record.clone()];

@@ -18,6 +18,7 @@ use std::{collections::HashMap, time::Duration};
 
 use larder_core::{Error, Priority, Result, UnixMillis};
 
+use super::accounts::{AccountIndex, Accounts, PinAccount, Usage};
 use crate::evict::LaneIndex;
 
 /// Maximum number of classes with rules. Together with the two built-in classes, their numbers must
@@ -33,6 +34,13 @@ pub struct ContentClass(pub u64);
 impl ContentClass {
     /// The class of contents without a rule.
     pub const NONE: Self = Self(0);
+
+    /// Returns a class, told apart by `hash`, that stands for this pin account wherever it has no
+    /// rule of its own. So its contents are pinned from the moment the store opens.
+    #[must_use]
+    pub fn member(self, hash: u64) -> Self {
+        Self(hash & !0xffff_ffff | self.0 & 0xffff_ffff)
+    }
 
     /// Returns a 16-bit tag made from the id's low bits. Only `NONE` has the tag 0.
     pub(crate) fn tag(self) -> u16 {
@@ -57,6 +65,10 @@ pub struct ClassRule {
     /// Maximum number of contents in the class. At the limit, a new content evicts another of the
     /// same class.
     pub quota_files: Option<u64>,
+    /// Set if the quotas apply to all classes with this value together.
+    pub quota_account: Option<ContentClass>,
+    /// Set if `pin_bytes` applies to several classes together.
+    pub pin_account: Option<PinAccount>,
 }
 
 /// The current usage of a class.
@@ -107,18 +119,16 @@ struct ClassEntry {
     /// Whether the class still has a rule. If not, its class number can be reused once no content
     /// refers to it.
     is_active: bool,
-    bytes: u64,
-    reserved: u64,
-    files: u64,
-    reserved_files: u64,
+    usage: Usage,
+    quota_account: AccountIndex,
+    pin_account: AccountIndex,
     /// The class's eviction lane in each directory where it has had contents.
     lanes: Vec<Option<LaneIndex>>,
 }
 
 impl ClassEntry {
     fn is_free(&self) -> bool {
-        let holds = self.files + self.bytes + self.reserved + self.reserved_files;
-        !self.is_active && holds == 0
+        !self.is_active && self.usage == Usage::default()
     }
 }
 
@@ -128,6 +138,8 @@ pub(crate) struct ClassTable {
     /// Indexed by class number.
     entries: Vec<ClassEntry>,
     by_name: HashMap<ContentClass, ClassNumber>,
+    quotas: Accounts,
+    pins: Accounts,
     /// Rotating counter that spreads evictions over classes of equal priority.
     rotation: u64,
 }
@@ -135,7 +147,10 @@ pub(crate) struct ClassTable {
 impl ClassTable {
     pub(crate) fn new() -> Self {
         let fixed = || ClassEntry { is_active: true, ..ClassEntry::default() };
-        Self { entries: vec![fixed(), fixed()], by_name: HashMap::new(), rotation: 0 }
+        let (by_name, quotas, pins, rotation) = Default::default();
+        let mut table = Self { entries: vec![fixed(), fixed()], by_name, quotas, pins, rotation };
+        table.open_accounts();
+        table
     }
 
     /// Replaces all rules.
@@ -176,7 +191,30 @@ impl ClassTable {
             });
             self.activate(ClassNumber(at as u8), rule);
         }
+        self.open_accounts();
         Ok(())
+    }
+
+    /// Sums up the usage of the classes by the accounts that their rules name.
+    fn open_accounts(&mut self) {
+        (self.quotas, self.pins) = Default::default();
+        for entry in &mut self.entries {
+            entry.quota_account = self.quotas.join(entry.rule.quota_account, entry.usage);
+            entry.pin_account = self.pins.join(entry.rule.pin_account.map(|it| it.id), entry.usage);
+        }
+    }
+
+    /// Changes the usage of a class and of its accounts.
+    fn update(&mut self, number: ClassNumber, change: impl Fn(&mut Usage)) {
+        let entry = &mut self.entries[usize::from(number.0)];
+        change(&mut entry.usage);
+        change(self.quotas.usage_mut(entry.quota_account));
+        change(self.pins.usage_mut(entry.pin_account));
+    }
+
+    /// Returns what counts against the quotas of a class.
+    fn quota_usage(&self, number: ClassNumber) -> Usage {
+        self.quotas.usage(self.entry(number).quota_account)
     }
 
     fn activate(&mut self, number: ClassNumber, rule: &ClassRule) {
@@ -186,9 +224,17 @@ impl ClassTable {
         self.by_name.insert(rule.class, number);
     }
 
-    /// Returns the number of `class`, or `ClassNumber::NONE` if it has no rule.
+    /// Returns the number of `class`. Without a rule it is that of the pin account whose
+    /// [`ContentClass::member`] it is, or else `ClassNumber::NONE`.
     pub(crate) fn number(&self, class: ContentClass) -> ClassNumber {
-        self.by_name.get(&class).copied().unwrap_or(ClassNumber::NONE)
+        let account = || {
+            let mut pinned = self.entries.iter().filter_map(|it| Some(it.rule.pin_account?.id));
+            self.by_name.get(&pinned.find(|it| it.member(class.0) == class)?)
+        };
+        match class {
+            ContentClass::NONE => ClassNumber::NONE,
+            _ => self.by_name.get(&class).or_else(account).copied().unwrap_or(ClassNumber::NONE),
+        }
     }
 
     /// Returns the number of a class with this 16-bit tag, for slab entries that lack the full id.
@@ -214,8 +260,8 @@ impl ClassTable {
         let current = self.entries[FIRST..].iter().filter(|entry| entry.is_active);
         let usage = current.map(|entry| ClassUsage {
             class: entry.rule.class,
-            bytes: entry.bytes,
-            files: entry.files,
+            bytes: entry.usage.bytes,
+            files: entry.usage.files,
         });
         usage.collect()
     }
@@ -276,19 +322,30 @@ impl ClassTable {
         order
     }
 
-    /// Returns the class's lanes as (directory, lane) pairs.
+    /// Returns the lanes that count against the class's quotas, as (directory, lane) pairs.
     pub(crate) fn lanes(
         &self,
         number: ClassNumber,
     ) -> impl Iterator<Item = (LaneIndex, LaneIndex)> + '_ {
-        let all = (0..).map(LaneIndex).zip(&self.entry(number).lanes);
+        let account = self.entry(number).quota_account;
+        let members = self.entries.iter().filter(move |entry| entry.quota_account == account);
+        let all = members.flat_map(|entry| (0..).map(LaneIndex).zip(&entry.lanes));
         all.filter_map(|(directory, lane)| Some((directory, (*lane)?)))
     }
 
     /// Returns whether `bytes` can be evicted from the class without going below its pinned bytes.
     pub(crate) fn can_evict(&self, number: ClassNumber, bytes: u64) -> bool {
         let entry = self.entry(number);
-        entry.rule.pin_bytes == 0 || entry.bytes >= entry.rule.pin_bytes.saturating_add(bytes)
+        if entry.rule.pin_bytes == 0 {
+            return true;
+        }
+        let excess = |it: &ClassEntry| {
+            let entitled = it.rule.pin_account.map_or(0, |account| account.entitled_bytes);
+            i128::from(it.usage.bytes) - i128::from(entitled)
+        };
+        let others = self.entries.iter().filter(|it| it.pin_account == entry.pin_account);
+        self.pins.usage(entry.pin_account).bytes >= entry.rule.pin_bytes.saturating_add(bytes)
+            && others.filter(|it| it.usage.bytes > 0).all(|it| excess(it) <= excess(entry))
     }
 
     /// Returns whether a content of this class that was cached at `admitted` has outlived its TTL.
@@ -303,60 +360,62 @@ impl ClassTable {
 
     /// Returns whether any class with a TTL has resident bytes.
     pub(crate) fn any_expires(&self) -> bool {
-        self.entries.iter().any(|entry| entry.rule.ttl.is_some() && entry.bytes > 0)
+        self.entries.iter().any(|entry| entry.rule.ttl.is_some() && entry.usage.bytes > 0)
     }
 
     /// Reserves bytes for a fill. Returns `false` if they exceed the quota.
     pub(crate) fn try_reserve(&mut self, number: ClassNumber, bytes: u64) -> bool {
-        let entry = self.entry_mut(number);
-        let after = entry.bytes + entry.reserved + bytes;
-        let fits = entry.rule.quota_bytes.is_none_or(|quota| after <= quota);
+        let used = self.quota_usage(number);
+        let after = used.bytes + used.reserved + bytes;
+        let fits = self.rule(number).quota_bytes.is_none_or(|quota| after <= quota);
         if fits {
-            entry.reserved += bytes;
+            self.update(number, |usage| usage.reserved += bytes);
         }
         fits
     }
 
     /// Releases a reservation after a fill finished or was abandoned.
     pub(crate) fn unreserve(&mut self, number: ClassNumber, bytes: u64) {
-        let reserved = &mut self.entry_mut(number).reserved;
-        debug_assert!(bytes <= *reserved, "released more bytes than were reserved");
-        *reserved = reserved.saturating_sub(bytes);
+        self.update(number, |usage| {
+            debug_assert!(bytes <= usage.reserved, "released more bytes than were reserved");
+            usage.reserved = usage.reserved.saturating_sub(bytes);
+        });
     }
 
     /// Returns whether `bytes` would fit the quota if the class were empty.
     pub(crate) fn could_hold(&self, number: ClassNumber, bytes: u64) -> bool {
-        self.entry(number).rule.quota_bytes.is_none_or(|quota| bytes <= quota)
+        self.rule(number).quota_bytes.is_none_or(|quota| bytes <= quota)
     }
 
     /// Returns whether the file quota allows one more content.
     pub(crate) fn can_add_file(&self, number: ClassNumber) -> bool {
-        let entry = self.entry(number);
-        entry.rule.quota_files.is_none_or(|quota| entry.files + entry.reserved_files < quota)
+        let used = self.quota_usage(number);
+        self.rule(number).quota_files.is_none_or(|quota| used.files + used.reserved_files < quota)
     }
 
     /// Reserves one content in the file quota. Returns `false` if the quota is full.
     pub(crate) fn try_reserve_file(&mut self, number: ClassNumber) -> bool {
         let fits = self.can_add_file(number);
-        self.entry_mut(number).reserved_files += u64::from(fits);
+        self.update(number, |usage| usage.reserved_files += u64::from(fits));
         fits
     }
 
     /// Releases a file reservation after the content was added or abandoned.
     pub(crate) fn unreserve_file(&mut self, number: ClassNumber) {
-        let reserved = &mut self.entry_mut(number).reserved_files;
-        debug_assert!(*reserved > 0, "released more files than were reserved");
-        *reserved = reserved.saturating_sub(1);
+        self.update(number, |usage| {
+            debug_assert!(usage.reserved_files > 0, "released more files than were reserved");
+            usage.reserved_files = usage.reserved_files.saturating_sub(1);
+        });
     }
 
     /// Returns the classes that exceed a quota, for example after it was lowered.
     pub(crate) fn over_quota(&self) -> Vec<(ClassNumber, ExceededQuota)> {
-        let numbered = self.entries.iter().enumerate();
-        let over = numbered.filter_map(|(at, entry)| {
-            let number = ClassNumber(at as u8);
-            if entry.rule.quota_files.is_some_and(|quota| entry.files > quota) {
+        let numbers = (0..self.entries.len()).map(|at| ClassNumber(at as u8));
+        let over = numbers.filter_map(|number| {
+            let (rule, used) = (self.rule(number), self.quota_usage(number));
+            if rule.quota_files.is_some_and(|quota| used.files > quota) {
                 Some((number, ExceededQuota::Files))
-            } else if entry.rule.quota_bytes.is_some_and(|quota| entry.bytes > quota) {
+            } else if rule.quota_bytes.is_some_and(|quota| used.bytes > quota) {
                 Some((number, ExceededQuota::Bytes))
             } else {
                 None
@@ -367,22 +426,24 @@ impl ClassTable {
 
     /// Counts a content added to the class.
     pub(crate) fn add_file(&mut self, number: ClassNumber) {
-        self.entry_mut(number).files += 1;
+        self.update(number, |usage| usage.files += 1);
     }
 
     /// Counts a content removed from the class.
     pub(crate) fn remove_file(&mut self, number: ClassNumber) {
-        let files = &mut self.entry_mut(number).files;
-        debug_assert!(*files > 0, "removed more contents than were added");
-        *files = files.saturating_sub(1);
+        self.update(number, |usage| {
+            debug_assert!(usage.files > 0, "removed more contents than were added");
+            usage.files = usage.files.saturating_sub(1);
+        });
     }
 
     /// Updates the class's usage for a segment whose size changed from `before` to `after`. Use 0
     /// for a new or removed segment.
     pub(crate) fn update_bytes(&mut self, number: ClassNumber, before: u64, after: u64) {
-        let bytes = &mut self.entry_mut(number).bytes;
-        debug_assert!(before <= *bytes + after, "removed more bytes than were added");
-        *bytes = (*bytes + after).saturating_sub(before);
+        self.update(number, |usage| {
+            debug_assert!(before <= usage.bytes + after, "removed more bytes than were added");
+            usage.bytes = (usage.bytes + after).saturating_sub(before);
+        });
     }
 }
 

@@ -34,9 +34,10 @@ impl Catalogue {
         if is_guest { ClassNumber::REPLICA } else { self.resident_of(slot).class }
     }
 
-    pub(crate) fn has_class(&self, content: ContentId, class: ContentClass) -> bool {
+    /// Returns the rule of a cached content's class.
+    pub(crate) fn rule_of(&self, content: ContentId) -> Option<ClassRule> {
         let large = || Some(self.residents[*self.by_content.get(&content)? as usize].class);
-        self.small_class(content).or_else(large) == Some(self.classes.number(class))
+        Some(*self.classes.rule(self.small_class(content).or_else(large)?))
     }
 
     /// Returns the bytes charged for the segment in `slot`.
@@ -175,6 +176,7 @@ impl Catalogue {
 
     /// Selects the next victim in `lane`.
     fn victim(&mut self, lane: LaneIndex, growing: &Range<u32>) -> Option<NodeId> {
+        self.update_time();
         let (segments, runs, smalls) = (&self.segments, &self.runs, &self.slab_table);
         let is_pinned = |slot: NodeId| match slot.as_small() {
             Some(number) => smalls.is_pinned(SlotId(number)),

@@ -16,6 +16,7 @@
 //! the blocks stay allocated until then.
 
 pub(crate) mod accounting;
+pub(crate) mod accounts;
 pub(crate) mod back_halves;
 pub(crate) mod class;
 pub(crate) mod class_eviction;
@@ -31,7 +32,7 @@ use larder_core::{Clock, ContentId, Generations, Metrics, SegmentIndex};
 
 pub(crate) use self::entry::{ContentEntry, RemovedContent, SegmentEntry};
 use crate::{
-    IndexKey,
+    IndexKey, LoadKind,
     catalogue::{
         back_halves::{BackHalfId, BackHalves, insert_pooled},
         class::{ClassNumber, ClassTable},
@@ -77,8 +78,8 @@ pub(crate) struct Catalogue {
     by_segment: HashMap<(u32, u32), u32>,
     pub(crate) pending_removals: HashMap<u32, RemovedContent>,
     pub(crate) policy: EvictionPolicy,
-    /// The contents that users are loading, once for each load.
-    pub(crate) loads: Vec<ContentId>,
+    /// The contents that are being loaded, once for each load.
+    pub(crate) loads: Vec<(ContentId, LoadKind)>,
     pub(crate) runs: NodeRanges,
     pub(crate) slab_table: SlabTable,
     /// Memory limit for the catalogue, in bytes.
@@ -98,6 +99,8 @@ pub(crate) struct Catalogue {
 
 impl Catalogue {
     pub(crate) fn new(metrics: Arc<Metrics>, clock: Clock) -> Self {
+        let mut policy = EvictionPolicy::new(&[]);
+        policy.set_time(clock.elapsed());
         Self {
             directories: Vec::new(),
             loading: true,
@@ -111,7 +114,7 @@ impl Catalogue {
             back_halves: BackHalves::default(),
             by_segment: HashMap::new(),
             pending_removals: HashMap::new(),
-            policy: EvictionPolicy::new(&[]),
+            policy,
             loads: Vec::new(),
             runs: NodeRanges::default(),
             slab_table: SlabTable::default(),
@@ -246,6 +249,7 @@ impl Catalogue {
         if !new.is_replica {
             self.set_ownership(slot, Ownership::Owned);
         }
+        self.update_time();
         self.policy_handle(slot).admit(&mut self.policy, incoming);
 
         self.segments[slot as usize].pins += 1;

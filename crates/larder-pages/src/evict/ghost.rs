@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The ghost table: fingerprints and read counts of recently evicted entries.
 //!
-//! The table is four-way set-associative and replaces the oldest entry in a bucket. Each slot takes
+//! The table is eight-way set-associative and replaces the oldest entry in a bucket. Each slot takes
 //! 8 bytes. A fingerprint collision only makes a section inherit another's read count and stay
 //! cached slightly too long.
 //!
@@ -10,7 +10,7 @@
 
 use super::frequency::Frequency;
 
-const WAYS: usize = 4;
+const WAYS: usize = 8;
 /// Maximum number of entries (32 MiB).
 const ENTRIES_MAX: usize = 1 << 22;
 
@@ -121,7 +121,7 @@ fn fingerprint(hash: u64) -> u32 {
 mod tests {
     use larder_core::Random;
 
-    use super::{ENTRIES_MAX, EvictionHistory, Frequency, GhostTable};
+    use super::{ENTRIES_MAX, EvictionHistory, Frequency, GhostTable, WAYS};
 
     fn hash(name: u64) -> u64 {
         Random::seeded(name).next()
@@ -145,9 +145,9 @@ mod tests {
 
     #[test]
     fn oldest_entry_is_replaced() {
-        let mut ghost = GhostTable::new(4);
-        let name = |nth: u64| nth << 32;
-        for nth in 1..=5 {
+        let mut ghost = GhostTable::new(WAYS);
+        let (name, count) = (|nth: u64| nth << 32, WAYS as u64 + 1);
+        for nth in 1..=count {
             let evicted_at = u16::MAX.wrapping_add(nth as u16);
             ghost.insert(name(nth), EvictionHistory { evicted_at, ..memory(nth) });
         }
@@ -156,7 +156,7 @@ mod tests {
             None,
             "the oldest entry should be replaced despite clock wraparound"
         );
-        assert!((2..=5).all(|nth| ghost.take(name(nth)).is_some()));
+        assert!((2..=count).all(|nth| ghost.take(name(nth)).is_some()));
     }
 
     #[test]

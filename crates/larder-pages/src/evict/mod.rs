@@ -3,11 +3,11 @@
 //! promoted from there to the *main area*. Entries are weighted by size, and the promotion rule
 //! adapts to the workload.
 //!
-//! The policy uses no I/O, clock or lock, so a simulator can drive it with a trace. Each directory
+//! The policy uses no I/O or lock, and is told the time, so a simulator can drive it with a trace. Each directory
 //! has its own set of queues, called a *lane*.
 //!
 //! - `policy` is the entry point.
-//! - `queues` holds the lists of one lane.
+//! - `queues` moves entries between the `lists` of one lane, and states what holds under all rules.
 //! - `rule` defines when an entry moves from the window to the main area.
 //! - `selector` picks the best rule by running scaled-down cache simulations.
 //! - `ghost` remembers evicted entries.
@@ -15,13 +15,13 @@
 //! The queue entries are small files and the 1 MiB *sections* of segments (`sections`), each
 //! weighted by its size.
 //!
-//! A section has 32 pages, so a single sequential scan accesses it many times. To keep scans from
-//! displacing hot data, at most one access per entry is counted in each *tick* of a logical clock.
-//! The clock ticks whenever 1/128 of the lane's capacity has been admitted. A scan then counts as
-//! only one or two accesses.
+//! Only reuse counts. The caller marks the first read of prefetched bytes as such, so that a scan
+//! with read-ahead looks like one. Bursts of reads count once for each *tick* of a logical clock,
+//! which ticks whenever 1/128 of the lane's capacity has been admitted.
 
 mod frequency;
 mod ghost;
+mod lists;
 mod name_hasher;
 mod nodes;
 mod policy;

@@ -7,7 +7,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use super::queues::QueueNode;
+use super::lists::QueueNode;
 
 /// Size of the index range reserved for each slab's small files.
 pub(crate) const GROUP: u32 = 1 << 13;

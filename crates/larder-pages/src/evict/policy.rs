@@ -2,15 +2,16 @@
 //! The eviction policy for all lanes. The caller assigns node ids, and nodes are linked by index,
 //! at 16 bytes per section or small file.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use super::{
+    lists::Hour,
     nodes::{NodeId, QueueNodes},
     queues::LaneQueues,
     rule::RULES,
     selector::RuleSelector,
 };
-use crate::disks::DIRECTORIES_MAX;
+use crate::{content::LoadKind, disks::DIRECTORIES_MAX};
 
 /// Identifies a lane (one set of eviction queues). An index below `DIRECTORIES_MAX` also identifies
 /// a cache directory; higher indexes are the per-class lanes within a directory.
@@ -52,9 +53,10 @@ struct Lane {
 }
 
 impl Lane {
-    fn new(capacity: u64, ghost_entries: u64) -> Self {
+    fn new(capacity: u64, ghost_entries: u64, hour: Hour) -> Self {
         let units = capacity / WEIGHT_UNIT;
-        let queues = LaneQueues::new(RULES[0], units, ghost_entries as usize);
+        let mut queues = LaneQueues::new(RULES[0], units, ghost_entries as usize);
+        queues.set_hour(hour);
         Self { queues, capacity: units, selector: None }
     }
 }
@@ -66,6 +68,7 @@ pub(crate) struct EvictionPolicy {
     lanes: Vec<Lane>,
     /// Number of directory lanes in use.
     directories: usize,
+    hour: Hour,
 }
 
 impl EvictionPolicy {
@@ -76,14 +79,22 @@ impl EvictionPolicy {
         policy
     }
 
+    /// Sets the monotonic time. Call this before reads, admissions and evictions.
+    pub(crate) fn set_time(&mut self, now: Duration) {
+        let hour = Hour((now.as_secs() / 3_600) as u8);
+        if std::mem::replace(&mut self.hour, hour) != hour {
+            self.lanes.iter_mut().for_each(|lane| lane.queues.set_hour(hour));
+        }
+    }
+
     /// Adds the lane for a new directory.
     pub(crate) fn add_lane(&mut self, capacity: u64) {
         if self.lanes.len() < DIRECTORIES_MAX {
             // Reserve all directory indexes, so that class lanes come after them.
-            self.lanes.resize_with(DIRECTORIES_MAX, || Lane::new(0, 0));
+            self.lanes.resize_with(DIRECTORIES_MAX, || Lane::new(0, 0, self.hour));
         }
         let entries = (capacity >> 20).clamp(*GHOST_ENTRIES.start(), *GHOST_ENTRIES.end());
-        self.lanes[self.directories] = Lane::new(capacity, entries);
+        self.lanes[self.directories] = Lane::new(capacity, entries, self.hour);
         self.directories += 1;
     }
 
@@ -97,7 +108,7 @@ impl EvictionPolicy {
     /// Adds a lane of `capacity` bytes for one class in one directory.
     pub(crate) fn add_class_lane(&mut self, capacity: u64) -> LaneIndex {
         let entries = (capacity >> 20).clamp(*GHOST_ENTRIES.start(), CLASS_GHOST_ENTRIES_MAX);
-        self.lanes.push(Lane::new(capacity, entries));
+        self.lanes.push(Lane::new(capacity, entries, self.hour));
         LaneIndex(
             u16::try_from(self.lanes.len() - 1).expect("directories times classes fits in a u16"),
         )
@@ -139,16 +150,19 @@ impl EvictionPolicy {
 
     /// Records a read of a section. `hash` computes the hash of its key.
     pub(crate) fn touch(&mut self, slot: NodeId, lane: LaneIndex, hash: impl FnOnce() -> u64) {
-        let queues = &mut self.lanes[lane.0 as usize].queues;
-        if queues.is_untouched(&self.nodes, slot) {
-            queues.touch(&mut self.nodes, slot);
-            self.update_rule(lane, hash(), self.nodes[slot.0].weight());
+        if self.lanes[lane.0 as usize].queues.touch(&mut self.nodes, slot) {
+            self.update_rule(lane, hash(), self.nodes[slot.0].weight);
         }
     }
 
-    /// Records that a user has asked for a queued section to be cached.
-    pub(crate) fn mark_loaded(&mut self, slot: NodeId, lane: LaneIndex) {
-        self.lanes[lane.0 as usize].queues.mark_loaded(&mut self.nodes, slot);
+    /// Records the first read of bytes of a section that were fetched ahead of it.
+    pub(crate) fn touch_first(&mut self, slot: NodeId, lane: LaneIndex) {
+        self.lanes[lane.0 as usize].queues.touch_first(&mut self.nodes, slot);
+    }
+
+    /// Records that a queued section was cached for later reads.
+    pub(crate) fn mark_loaded(&mut self, slot: NodeId, lane: LaneIndex, kind: LoadKind) {
+        self.lanes[lane.0 as usize].queues.mark_loaded(&mut self.nodes, slot, kind);
     }
 
     /// Feeds a sampled read to the directory's rule selector and applies the selected rule.
@@ -160,7 +174,7 @@ impl EvictionPolicy {
         let capacity = lane.capacity;
         let selector = lane.selector.get_or_insert_with(|| Box::new(RuleSelector::new(capacity)));
         if selector.samples(hash) {
-            lane.queues.set_rule(selector.read(hash, weight));
+            lane.queues.set_rule(selector.read(hash, weight, self.hour));
         }
     }
 

@@ -1,130 +1,114 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The queues of one lane: an admission window, and a main area that is a segmented LRU with a
-//! probation list and a protected list. What a user has loaded is in a list of its own, which is
-//! evicted last. It stays there until the lane has admitted its capacity since the last use.
+//! probation list and a protected list. The lane's rule decides what moves from one to the other.
+//!
+//! Under every rule:
+//! - **What was reread survives a scan.** Data that is read or written once displaces only other
+//!   such data, and what nobody has read for a day.
+//! - **A working set gets in on its second pass.** An entry that returns while nothing as old as
+//!   the main area's oldest entry has been read is protected at once, whatever the read counts say.
+//!   In epochs over more than the cache holds, old entries are read all the time, and so stay.
+//! - **What was fetched for later reads stays until then.** Prefetched entries wait in a list of
+//!   their own for their first read. What a user has loaded is evicted last. Both lose that place
+//!   once the lane has admitted its capacity since their last use.
 
 use std::ops::Range;
 
 use super::{
     frequency::Frequency,
     ghost::{EvictionHistory, GhostTable},
+    lists::{Hour, Lists, NONE, QueueKind, QueueNode, Rereads},
     nodes::{NodeId, QueueNodes},
     rule::{EvictionRule, Promotion},
 };
+use crate::content::LoadKind;
 
-pub(super) const NONE: u32 = u32::MAX;
 /// Resolution of the lane's logical clock: it advances by this many steps while data equal to the
 /// lane's capacity is admitted.
-const STEPS_PER_CAPACITY: u64 = 256;
+const STEPS_PER_CAPACITY: u16 = 256;
 /// Number of clock steps per tick.
 const STEPS_PER_TICK: u16 = 2;
 /// Length of an epoch, as a multiple of the lane's capacity. All read counts are halved each time
 /// this much data has been read.
 const EPOCH: u64 = 40;
+/// The ghost table must remember a working set that fills the lane, despite its collisions.
+const GHOSTS_PER_ENTRY: usize = 2;
+/// Up to this count, reads in the same tick count too. A small hot set never makes the clock tick.
+const HOT_READS: u8 = 3;
+/// An entry that was not used for this long is evicted first. A daily job's data stays.
+const IDLE_HOURS: u8 = 26;
+/// Prefetched entries lose their place once none of them has been read for this long.
+const ABANDONED_HOURS: u8 = 2;
 /// Maximum number of entries that one read demotes from the protected list when that list is over
 /// its size limit.
 const DEMOTED_MAX: usize = 4;
 /// The main area is refilled from the window when it is at least `1 / REFILL_DIVISOR` below its
 /// target size.
 const REFILL_DIVISOR: u64 = 16;
+/// Under [`Promotion::ByRecency`], each new entry that is reread lets the window displace this
+/// multiple of its weight from the protected list, up to the capacity divided by the second number.
+const CREDIT_FACTOR: u64 = 4;
+const CREDIT_DIVISOR: u64 = 128;
 /// After this many iterations, victim selection ignores the promotion rule and takes the oldest
 /// unpinned entry. This bounds the time spent under the catalogue lock.
 const STEPS_FAIR: usize = 512;
 /// Victim selection gives up after this many steps if every entry seen is pinned.
 const STEPS_MAX: usize = 4096;
-/// The largest share of loaded data in a full lane. Read-ahead needs the rest.
+/// The largest share of loaded and prefetched data in a full lane. Read-ahead needs the rest.
 const LOADED_PERCENT_MAX: u64 = 95;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum QueueKind {
-    #[default]
-    Outside,
-    Window,
-    Probation,
-    Protected,
-    Loaded,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct QueueNode {
-    newer: u32,
-    older: u32,
-    weight: u16,
-    count: Frequency,
-    tick: u8,
-    /// Number of logical clock ticks in which the entry was read since its admission or promotion
-    /// (saturating).
-    touches: u8,
-    queue: QueueKind,
-}
-
-impl QueueNode {
-    pub(super) const OUTSIDE: Self = Self {
-        newer: NONE,
-        older: NONE,
-        weight: 0,
-        count: Frequency { reads: 0, epoch: 0 },
-        tick: 0,
-        touches: 0,
-        queue: QueueKind::Outside,
-    };
-
-    pub(super) fn weight(self) -> u16 {
-        self.weight
-    }
-
-    pub(super) fn is_outside(self) -> bool {
-        self.queue == QueueKind::Outside
-    }
-}
-
-/// A doubly linked list through the nodes, with its weight.
-#[derive(Debug, Clone, Copy)]
-struct QueueList {
-    newest: u32,
-    oldest: u32,
-    weight: u64,
-    count: usize,
-}
-
-impl QueueList {
-    const EMPTY: Self = Self { newest: NONE, oldest: NONE, weight: 0, count: 0 };
-}
 
 /// The eviction queues of one lane. All weights are in units of `WEIGHT_UNIT`.
 #[derive(Debug)]
 pub(super) struct LaneQueues {
-    window: QueueList,
-    probation: QueueList,
-    protected: QueueList,
-    loaded: QueueList,
+    lists: Lists,
     ghost: GhostTable,
     rule: EvictionRule,
     capacity: u64,
-    clock: u16,
+    /// The logical clock, in steps.
+    clock: u64,
+    hour: Hour,
     /// Weight admitted since the last clock step.
     admitted: u64,
     /// Weight read in the current epoch.
     read: u64,
     epoch: u8,
+    /// The step in which an entry about as old as the main area's oldest was last read.
+    oldest_read_step: u64,
+    /// When an entry last entered the list of prefetched ones, or was read there.
+    prefetch_hour: Hour,
+    /// The protected weight that the window may displace; see [`CREDIT_FACTOR`].
+    credit: u64,
     /// True until the first eviction.
     filling: bool,
+}
+
+/// The decision about the oldest entry of the window.
+enum WindowVerdict {
+    /// Evict the entry.
+    Evict,
+    /// Promote the entry to the main area and keep looking for a victim.
+    Promote,
+    /// Promote the entry and evict this one of the main area.
+    Displace(u32),
+    /// Leave the entry in the window and evict this one of the main area.
+    Outlast(u32),
 }
 
 impl LaneQueues {
     pub(super) fn new(rule: EvictionRule, capacity: u64, ghost_entries: usize) -> Self {
         Self {
-            window: QueueList::EMPTY,
-            probation: QueueList::EMPTY,
-            protected: QueueList::EMPTY,
-            loaded: QueueList::EMPTY,
+            lists: Lists::default(),
             ghost: GhostTable::new(ghost_entries),
             rule,
             capacity: capacity.max(1),
             clock: 0,
+            hour: Hour::default(),
             admitted: 0,
             read: 0,
             epoch: 0,
+            oldest_read_step: 0,
+            prefetch_hour: Hour::default(),
+            credit: 0,
             filling: true,
         }
     }
@@ -134,17 +118,21 @@ impl LaneQueues {
         self.rule = rule;
     }
 
+    pub(super) fn set_hour(&mut self, hour: Hour) {
+        self.hour = hour;
+    }
+
     pub(super) fn is_filling(&self) -> bool {
         self.filling
     }
 
     /// Returns the total weight of all queues.
     pub(super) fn weight(&self) -> u64 {
-        self.window.weight + self.probation.weight + self.protected.weight + self.loaded.weight
+        self.lists.weight()
     }
 
     pub(super) fn count(&self) -> usize {
-        self.window.count + self.probation.count + self.protected.count + self.loaded.count
+        self.lists.count()
     }
 
     /// Changes the lane's capacity. The `admitted` and `read` counters are scaled by the same
@@ -161,23 +149,32 @@ impl LaneQueues {
     }
 
     pub(super) fn admit(&mut self, nodes: &mut QueueNodes, slot: NodeId, hash: u64, weight: u16) {
-        self.advance_clock(u64::from(weight));
         let history = self.ghost.take(hash);
         let count = history.map_or(Frequency::default(), |history| history.count);
-        let is_recent_ghost = history.is_some_and(|history| {
-            let age = self.clock.wrapping_sub(history.evicted_at);
-            history.from_window && u64::from(age) <= STEPS_PER_CAPACITY
-        });
+        let absence = history.filter(|it| it.from_window).map(|it| self.age(it.evicted_at));
+        let absence = absence.filter(|steps| *steps <= STEPS_PER_CAPACITY);
         // Until the first eviction, admit to the main area once the window is full. Otherwise the
         // main area would start empty, and a looping scan larger than the cache would get no hits.
-        let overflows = self.filling && self.window.weight >= self.window_target(self.capacity);
-        let queue = match self.rule.readmits_to_main && is_recent_ghost || overflows {
-            true => QueueKind::Probation,
-            false => QueueKind::Window,
+        let overflows =
+            self.filling && self.lists.window.weight >= self.window_target(self.capacity);
+        let queue = match absence {
+            Some(steps) if self.is_oldest_unread_for(nodes, steps) => QueueKind::Protected,
+            Some(_) if self.rule.readmits_to_main => QueueKind::Probation,
+            _ if overflows => QueueKind::Probation,
+            _ => QueueKind::Window(Rereads::None),
         };
+        if absence.is_some() {
+            self.add_credit(weight);
+        }
+        // The second pass of a working set must not make its own first pass look long ago.
+        if queue != QueueKind::Protected {
+            self.advance_clock(u64::from(weight));
+        }
         let count = count.incremented(self.epoch);
-        let node = QueueNode { queue, weight, count, ..QueueNode::OUTSIDE };
-        self.insert(nodes, slot, node);
+        self.insert(nodes, slot, QueueNode { queue, weight, count, ..QueueNode::OUTSIDE });
+        if queue == QueueKind::Protected {
+            self.trim_protected(nodes);
+        }
     }
 
     /// Adds a previously cached section, without counting it as an admission or a hit.
@@ -187,66 +184,87 @@ impl LaneQueues {
         self.insert(nodes, slot, node);
     }
 
-    fn insert(&mut self, nodes: &mut QueueNodes, slot: NodeId, node: QueueNode) {
-        nodes.ensure_allocated(slot);
-        nodes[slot.0] = QueueNode { tick: self.tick(), ..node };
-        self.push(nodes, slot.0);
-    }
-
-    /// Returns whether the node has not been read yet in the current tick of the logical clock.
-    pub(super) fn is_untouched(&self, nodes: &QueueNodes, slot: NodeId) -> bool {
-        nodes[slot.0].tick != self.tick()
-    }
-
-    /// Records a read of the node. Call this at most once per node and logical clock tick.
-    pub(super) fn touch(&mut self, nodes: &mut QueueNodes, slot: NodeId) {
-        let node = &mut nodes[slot.0];
-        node.tick = self.tick();
-        node.touches = node.touches.saturating_add(1);
-        node.count = node.count.incremented(self.epoch);
+    /// Records that bytes of the node are read again. Returns whether that is its first use in the
+    /// current tick of the logical clock.
+    pub(super) fn touch(&mut self, nodes: &mut QueueNodes, slot: NodeId) -> bool {
+        let node = nodes[slot.0];
+        if node.queue == QueueKind::Prefetched {
+            self.touch_first(nodes, slot);
+            return false;
+        }
+        let is_new_tick = node.used_step / STEPS_PER_TICK != self.step() / STEPS_PER_TICK
+            || node.used_hour != self.hour;
+        if node.is_outside() || !is_new_tick && node.count.at(self.epoch) >= HOT_READS {
+            return false;
+        }
+        let count = node.count.incremented(self.epoch);
+        let is_reuse = is_new_tick || count.reads >= HOT_READS;
         let queue = match node.queue {
-            QueueKind::Outside => return,
-            QueueKind::Window | QueueKind::Loaded => node.queue,
-            _ if self.rule.promotion == Promotion::Never => QueueKind::Window,
-            _ => QueueKind::Protected,
-        };
-        self.advance_epoch(u64::from(node.weight));
-        self.requeue(nodes, slot.0, queue);
-        let held = self.weight();
-        let share = (held - self.window_target(held)) * self.rule.protected_percent / 100;
-        for _ in 0..DEMOTED_MAX {
-            if self.protected.weight <= share {
-                break;
+            QueueKind::Window(_) | QueueKind::Probation if !is_reuse => node.queue,
+            QueueKind::Window(_) if self.rule.promotion == Promotion::ByRecency => {
+                self.add_credit(node.weight);
+                QueueKind::Protected
             }
-            self.requeue(nodes, self.protected.oldest, QueueKind::Probation);
+            QueueKind::Window(rereads) => QueueKind::Window(rereads.incremented()),
+            QueueKind::Probation | QueueKind::Protected => {
+                let oldest = self.age_of_oldest(nodes);
+                if self.age(node.used_step) >= oldest - oldest / 8 {
+                    self.oldest_read_step = self.clock;
+                }
+                QueueKind::Protected
+            }
+            queue => queue,
+        };
+        nodes[slot.0].count = count;
+        self.advance_epoch(u64::from(node.weight));
+        self.mark_used(nodes, slot, queue);
+        self.trim_protected(nodes);
+        is_new_tick
+    }
+
+    /// Records the first read of bytes that were fetched ahead of it, which is no sign of reuse.
+    pub(super) fn touch_first(&mut self, nodes: &mut QueueNodes, slot: NodeId) {
+        match nodes[slot.0].queue {
+            QueueKind::Outside => {}
+            QueueKind::Prefetched => {
+                self.prefetch_hour = self.hour;
+                self.mark_used(nodes, slot, QueueKind::Probation);
+            }
+            queue => self.mark_used(nodes, slot, queue),
         }
     }
 
-    pub(super) fn mark_loaded(&mut self, nodes: &mut QueueNodes, slot: NodeId) {
-        nodes[slot.0].tick = self.tick();
-        self.requeue(nodes, slot.0, QueueKind::Loaded);
+    /// Gives a queued node the place of data that was fetched for later reads.
+    pub(super) fn mark_loaded(&mut self, nodes: &mut QueueNodes, slot: NodeId, kind: LoadKind) {
+        match (kind, nodes[slot.0].queue) {
+            (LoadKind::Requested, _) => self.mark_used(nodes, slot, QueueKind::Loaded),
+            (LoadKind::Predicted, QueueKind::Window(_) | QueueKind::Probation) => {
+                self.prefetch_hour = self.hour;
+                self.mark_used(nodes, slot, QueueKind::Prefetched);
+            }
+            (LoadKind::Predicted, _) => {}
+        }
     }
 
     pub(super) fn resize(&mut self, nodes: &mut QueueNodes, slot: NodeId, weight: u16) {
-        let node = &mut nodes[slot.0];
-        let old = std::mem::replace(&mut node.weight, weight);
-        let queue = node.queue;
+        let old = self.lists.reweigh(&mut nodes[slot.0], weight);
         self.advance_clock(u64::from(weight.saturating_sub(old)));
-        let list = self.list(queue);
-        list.weight = list.weight + u64::from(weight) - u64::from(old);
     }
 
     pub(super) fn remove(&mut self, nodes: &mut QueueNodes, slot: NodeId) {
-        self.unlink(nodes, slot.0);
+        self.lists.unlink(nodes, slot.0);
         nodes[slot.0] = QueueNode::OUTSIDE;
     }
 
     pub(super) fn evicted(&mut self, nodes: &mut QueueNodes, slot: NodeId, hash: u64) {
-        let QueueNode { queue, count, .. } = nodes[slot.0];
+        let QueueNode { queue, count, weight, .. } = nodes[slot.0];
         self.remove(nodes, slot);
-        let from_window = queue == QueueKind::Window;
-        self.ghost.insert(hash, EvictionHistory { count, evicted_at: self.clock, from_window });
-        self.ghost.grow_for(self.count());
+        if queue == QueueKind::Protected {
+            self.credit = self.credit.saturating_sub(u64::from(weight));
+        }
+        let from_window = matches!(queue, QueueKind::Window(_));
+        self.ghost.insert(hash, EvictionHistory { count, evicted_at: self.step(), from_window });
+        self.ghost.grow_for(GHOSTS_PER_ENTRY * self.count());
     }
 
     /// Selects the next victim. The nodes in `growing` belong to the segment being filled. They are
@@ -259,72 +277,59 @@ impl LaneQueues {
         growing: &Range<u32>,
     ) -> Option<NodeId> {
         self.filling = false;
+        self.release_expired_loads(nodes);
         let held = self.weight();
-        for _ in 0..STEPS_FAIR.min(self.loaded.count) {
-            let age = self.tick().wrapping_sub(nodes[self.loaded.oldest].tick);
-            let is_old = u64::from(age) * u64::from(STEPS_PER_TICK) >= STEPS_PER_CAPACITY;
-            if !is_old && self.loaded.weight * 100 <= held * LOADED_PERCENT_MAX {
-                break;
-            }
-            self.requeue(nodes, self.loaded.oldest, QueueKind::Probation);
-        }
         let target = self.window_target(held);
         // Estimate the incoming entry's weight as the average, so that it can be counted towards
         // the window's size.
         let next = held / self.count().max(1) as u64;
-        // Counts pinned entries seen in the main area. If all are pinned, evict from the window.
-        let mut pinned = 0;
-        let grows = |at: u32| growing.contains(&at).then_some(NodeId(at));
-        let mut spared = None;
+        let is_busy = |at: u32| is_pinned(NodeId(at)) || growing.contains(&at);
+        // The entries in use that were passed over. Once that is all of a part, the other one pays.
+        let (mut busy_in_main, mut busy_in_window, mut spared) = (0, 0, None);
         for step in 0..STEPS_MAX {
-            let all_pinned = pinned >= self.probation.count + self.protected.count;
-            let resident = if all_pinned { NONE } else { self.oldest_of_main() };
-            let mut candidate = self.window.oldest;
-            while let Some(slot) = grows(candidate) {
-                spared = Some(slot);
-                candidate = nodes[candidate].newer;
-            }
-            if candidate == NONE && resident == NONE {
-                match self.loaded.oldest {
-                    NONE => break,
-                    oldest => self.requeue(nodes, oldest, QueueKind::Probation),
+            let Lists { window, probation, protected, .. } = self.lists;
+            let candidate = if busy_in_window < window.count { window.oldest } else { NONE };
+            let has_resident = busy_in_main < probation.count + protected.count;
+            let resident = if has_resident { self.next_of_main() } else { NONE };
+            let verdict = match (candidate, resident) {
+                (NONE, NONE) if self.release_oldest_load(nodes) => continue,
+                (NONE, NONE) => break,
+                (NONE, _) => WindowVerdict::Outlast(resident),
+                _ if has_resident && window.weight + next <= target => {
+                    WindowVerdict::Outlast(self.idle_entry(nodes).unwrap_or(resident))
                 }
-                continue;
+                _ if step >= STEPS_FAIR => WindowVerdict::Evict,
+                _ => self.verdict(nodes, candidate, resident, held - target),
+            };
+            let victim = match verdict {
+                WindowVerdict::Promote => {
+                    self.promote(nodes, candidate);
+                    continue;
+                }
+                WindowVerdict::Evict => candidate,
+                WindowVerdict::Displace(resident) | WindowVerdict::Outlast(resident) => resident,
+            };
+            if !is_busy(victim) {
+                if let WindowVerdict::Displace(_) = verdict {
+                    self.promote(nodes, candidate);
+                }
+                return Some(NodeId(victim));
             }
-            let from_main =
-                candidate == NONE || resident != NONE && self.window.weight + next <= target;
-            let oldest = if from_main { resident } else { candidate };
-            if is_pinned(NodeId(oldest)) || grows(oldest).is_some() {
-                spared = spared.or(grows(oldest));
-                // The entry is in use. Requeue it so that it does not block the entries after it.
-                let queue = if from_main { QueueKind::Protected } else { QueueKind::Probation };
-                self.requeue(nodes, oldest, queue);
-                pinned += usize::from(from_main);
-            } else if from_main || step >= STEPS_FAIR {
-                return Some(NodeId(oldest));
+            // Requeue the entry, so that it does not block the entries after it.
+            spared = spared.or(Some(NodeId(victim)).filter(|it| !is_pinned(*it)));
+            if victim == candidate {
+                busy_in_window += 1;
+                self.mark_used(nodes, NodeId(victim), nodes[victim].queue);
             } else {
-                match self.verdict(nodes, candidate, resident, held - target) {
-                    WindowVerdict::Evict(slot) => return Some(NodeId(slot)),
-                    WindowVerdict::Promote => self.promote(nodes, candidate),
-                    WindowVerdict::Displace
-                        if is_pinned(NodeId(resident)) || grows(resident).is_some() =>
-                    {
-                        spared = spared.or(grows(resident));
-                        self.requeue(nodes, resident, QueueKind::Protected);
-                        pinned += 1;
-                    }
-                    WindowVerdict::Displace => {
-                        self.promote(nodes, candidate);
-                        return Some(NodeId(resident));
-                    }
-                }
+                busy_in_main += 1;
+                self.mark_used(nodes, NodeId(victim), QueueKind::Protected);
             }
         }
-        spared.filter(|spared| !is_pinned(*spared))
+        spared
     }
 
     /// Decides whether to evict or promote `candidate`, the oldest entry of the window. `resident`
-    /// is the oldest entry of the main area, and `main_target` is that area's target size.
+    /// is the next victim of the main area, and `main_target` is that area's target size.
     fn verdict(
         &self,
         nodes: &QueueNodes,
@@ -333,20 +338,40 @@ impl LaneQueues {
         main_target: u64,
     ) -> WindowVerdict {
         let node = nodes[candidate];
-        let main = self.weight() - self.window.weight + u64::from(node.weight);
-        match self.rule.promotion {
-            Promotion::Never => WindowVerdict::Evict(candidate),
+        let main = self.weight() - self.lists.window.weight + u64::from(node.weight);
+        let idle = self.idle_entry(nodes).filter(|_| resident != NONE && !self.is_idle(node));
+        match (self.rule.promotion, idle) {
+            (Promotion::ByRecency, Some(idle)) => WindowVerdict::Outlast(idle),
+            (_, Some(idle)) => WindowVerdict::Displace(idle),
+            (Promotion::ByRecency, _) if resident != NONE => self.verdict_by_recency(nodes, node),
             // Promote regardless of hits while the main area is far below its target size, as after
             // a rule change.
-            Promotion::AfterHits(_) if main + main_target / REFILL_DIVISOR <= main_target => {
+            (Promotion::AfterHits(_), _) if main + main_target / REFILL_DIVISOR <= main_target => {
                 WindowVerdict::Promote
             }
-            Promotion::AfterHits(times) if node.touches >= times => WindowVerdict::Promote,
-            Promotion::ByFrequency if main <= main_target => WindowVerdict::Promote,
-            Promotion::ByFrequency if resident != NONE && self.beats(node, nodes[resident]) => {
-                WindowVerdict::Displace
+            (Promotion::AfterHits(least), _) if Self::rereads(node) >= least => {
+                WindowVerdict::Promote
             }
-            Promotion::AfterHits(_) | Promotion::ByFrequency => WindowVerdict::Evict(candidate),
+            (Promotion::ByFrequency, _) if main <= main_target => WindowVerdict::Promote,
+            (Promotion::ByFrequency, _)
+                if resident != NONE && self.beats(node, nodes[resident]) =>
+            {
+                WindowVerdict::Displace(resident)
+            }
+            _ => WindowVerdict::Evict,
+        }
+    }
+
+    /// Evicts the least recently used entry, but a protected one only against credit.
+    fn verdict_by_recency(&self, nodes: &QueueNodes, candidate: QueueNode) -> WindowVerdict {
+        let Lists { probation, protected, .. } = self.lists;
+        let protected = if self.credit > 0 { protected.oldest } else { NONE };
+        let residents = [protected, probation.oldest].into_iter().filter(|at| *at != NONE);
+        match residents.max_by_key(|at| self.age(nodes[*at].used_step)) {
+            Some(at) if self.age(nodes[at].used_step) >= self.age(candidate.used_step) => {
+                WindowVerdict::Outlast(at)
+            }
+            _ => WindowVerdict::Evict,
         }
     }
 
@@ -361,28 +386,126 @@ impl LaneQueues {
         reads(candidate) * weight(resident) > reads(resident) * max_weight
     }
 
-    fn promote(&mut self, nodes: &mut QueueNodes, candidate: u32) {
-        nodes[candidate].touches = 0;
-        self.requeue(nodes, candidate, QueueKind::Probation);
+    fn rereads(node: QueueNode) -> Rereads {
+        if let QueueKind::Window(rereads) = node.queue { rereads } else { Rereads::None }
     }
 
-    fn oldest_of_main(&self) -> u32 {
-        if self.probation.oldest == NONE { self.protected.oldest } else { self.probation.oldest }
+    /// Moves an entry from the window to the main area, where its rereads so far protect it.
+    fn promote(&mut self, nodes: &mut QueueNodes, candidate: u32) {
+        let is_reread = Self::rereads(nodes[candidate]) != Rereads::None;
+        let is_protected = is_reread && self.rule.promotion == Promotion::ByFrequency;
+        let queue = if is_protected { QueueKind::Protected } else { QueueKind::Probation };
+        self.lists.requeue(nodes, candidate, queue);
+        self.trim_protected(nodes);
+    }
+
+    /// Demotes the oldest protected entries while their list exceeds its share.
+    fn trim_protected(&mut self, nodes: &mut QueueNodes) {
+        let held = if self.filling { self.capacity.max(self.weight()) } else { self.weight() };
+        let share = (held - self.window_target(held)) * self.rule.protected_percent / 100;
+        for _ in 0..DEMOTED_MAX {
+            if self.lists.protected.weight <= share {
+                break;
+            }
+            self.lists.requeue(nodes, self.lists.protected.oldest, QueueKind::Probation);
+        }
+    }
+
+    /// Moves the loaded and prefetched entries that have lost their place to the main area.
+    fn release_expired_loads(&mut self, nodes: &mut QueueNodes) {
+        let most = self.weight() * LOADED_PERCENT_MAX / 100;
+        let is_abandoned = self.hour.since(self.prefetch_hour) >= ABANDONED_HOURS;
+        for _ in 0..STEPS_FAIR {
+            let Lists { prefetched, loaded, .. } = self.lists;
+            let is_crowded = prefetched.weight + loaded.weight > most;
+            let is_over =
+                |at: u32| is_crowded || self.age(nodes[at].used_step) >= STEPS_PER_CAPACITY;
+            let expired = match (prefetched.oldest, loaded.oldest) {
+                (at, _)
+                    if at != NONE && (is_over(at) || is_abandoned || self.is_idle(nodes[at])) =>
+                {
+                    at
+                }
+                (_, at) if at != NONE && is_over(at) => at,
+                _ => return,
+            };
+            self.lists.requeue(nodes, expired, QueueKind::Probation);
+        }
+    }
+
+    /// Moves one prefetched or loaded entry to the main area, and returns whether there was one.
+    fn release_oldest_load(&mut self, nodes: &mut QueueNodes) -> bool {
+        let oldest = [self.lists.prefetched.oldest, self.lists.loaded.oldest];
+        let oldest = oldest.into_iter().find(|at| *at != NONE);
+        oldest.inspect(|at| self.lists.requeue(nodes, *at, QueueKind::Probation)).is_some()
+    }
+
+    fn next_of_main(&self) -> u32 {
+        self.tails().next().unwrap_or(NONE)
+    }
+
+    /// Returns the oldest entries of the probation and the protected list.
+    fn tails(&self) -> impl Iterator<Item = u32> {
+        let Lists { probation, protected, .. } = self.lists;
+        [probation.oldest, protected.oldest].into_iter().filter(|at| *at != NONE)
+    }
+
+    fn idle_entry(&self, nodes: &QueueNodes) -> Option<u32> {
+        self.tails().find(|at| self.is_idle(nodes[*at]))
+    }
+
+    fn is_idle(&self, node: QueueNode) -> bool {
+        self.hour.since(node.used_hour) >= IDLE_HOURS
+    }
+
+    fn age_of_oldest(&self, nodes: &QueueNodes) -> u16 {
+        self.tails().map(|at| self.age(nodes[at].used_step)).max().unwrap_or(0)
+    }
+
+    /// Returns whether, for more than `steps`, nobody has read the main area's oldest entry or one
+    /// that was as old.
+    fn is_oldest_unread_for(&self, nodes: &QueueNodes, steps: u16) -> bool {
+        self.age_of_oldest(nodes) > steps && self.clock - self.oldest_read_step > u64::from(steps)
+    }
+
+    fn add_credit(&mut self, weight: u16) {
+        let earned = CREDIT_FACTOR * u64::from(weight);
+        self.credit = (self.credit + earned).min(earned.max(self.capacity / CREDIT_DIVISOR));
+    }
+
+    fn insert(&mut self, nodes: &mut QueueNodes, slot: NodeId, node: QueueNode) {
+        nodes.ensure_allocated(slot);
+        nodes[slot.0] = node;
+        (nodes[slot.0].used_step, nodes[slot.0].used_hour) = (self.step(), self.hour);
+        self.lists.push(nodes, slot.0);
+    }
+
+    /// Stamps a node with the current time, and moves it to the newest end of `queue`.
+    fn mark_used(&mut self, nodes: &mut QueueNodes, slot: NodeId, queue: QueueKind) {
+        (nodes[slot.0].used_step, nodes[slot.0].used_hour) = (self.step(), self.hour);
+        self.lists.requeue(nodes, slot.0, queue);
     }
 
     fn window_target(&self, of: u64) -> u64 {
         of * self.rule.window_percent / 100
     }
 
-    fn tick(&self) -> u8 {
-        (self.clock / STEPS_PER_TICK) as u8
+    /// Returns the logical clock as nodes store it.
+    fn step(&self) -> u16 {
+        self.clock as u16
+    }
+
+    /// Returns the steps since `step`. After 256 capacities of admissions it wraps, which at worst
+    /// makes an entry look newer than it is.
+    fn age(&self, step: u16) -> u16 {
+        self.step().wrapping_sub(step)
     }
 
     /// Advances the logical clock and the epoch counter after an entry of `weight` was admitted.
     fn advance_clock(&mut self, weight: u64) {
-        let step = (self.capacity / STEPS_PER_CAPACITY).max(1);
+        let step = (self.capacity / u64::from(STEPS_PER_CAPACITY)).max(1);
         self.admitted += weight;
-        self.clock = self.clock.wrapping_add((self.admitted / step) as u16);
+        self.clock += self.admitted / step;
         self.admitted %= step;
         self.advance_epoch(weight);
     }
@@ -394,61 +517,4 @@ impl LaneQueues {
             self.epoch = self.epoch.wrapping_add(1);
         }
     }
-
-    fn list(&mut self, queue: QueueKind) -> &mut QueueList {
-        match queue {
-            QueueKind::Window => &mut self.window,
-            QueueKind::Protected => &mut self.protected,
-            QueueKind::Loaded => &mut self.loaded,
-            QueueKind::Probation | QueueKind::Outside => &mut self.probation,
-        }
-    }
-
-    fn requeue(&mut self, nodes: &mut QueueNodes, at: u32, queue: QueueKind) {
-        self.unlink(nodes, at);
-        nodes[at].queue = queue;
-        self.push(nodes, at);
-    }
-
-    fn push(&mut self, nodes: &mut QueueNodes, at: u32) {
-        let list = self.list(nodes[at].queue);
-        let before = std::mem::replace(&mut list.newest, at);
-        if before == NONE {
-            list.oldest = at;
-        } else {
-            nodes[before].newer = at;
-        }
-        let node = &mut nodes[at];
-        node.newer = NONE;
-        node.older = before;
-        list.weight += u64::from(node.weight);
-        list.count += 1;
-    }
-
-    fn unlink(&mut self, nodes: &mut QueueNodes, at: u32) {
-        let node = nodes[at];
-        let list = self.list(node.queue);
-        if node.newer == NONE {
-            list.newest = node.older;
-        } else {
-            nodes[node.newer].older = node.older;
-        }
-        if node.older == NONE {
-            list.oldest = node.newer;
-        } else {
-            nodes[node.older].newer = node.newer;
-        }
-        list.weight -= u64::from(node.weight);
-        list.count -= 1;
-    }
-}
-
-/// The decision about the oldest entry of the window.
-enum WindowVerdict {
-    /// Evict this node.
-    Evict(u32),
-    /// Promote the entry to the main area and keep looking for a victim.
-    Promote,
-    /// Promote the entry and evict the oldest entry of the main area.
-    Displace,
 }

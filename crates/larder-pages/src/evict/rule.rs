@@ -2,6 +2,8 @@
 //! The eviction rules that the selector chooses from. All use the same queues, so the rule can
 //! change at any time and the cached data adapts gradually.
 
+use super::lists::Rereads;
+
 /// The condition for promotion from the window to the main area.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Promotion {
@@ -9,9 +11,10 @@ pub(super) enum Promotion {
     ByFrequency,
     /// Promote entries that were reread in at least this many logical clock ticks while in the
     /// window (S3-FIFO).
-    AfterHits(u8),
-    /// Never promote: the window is the entire cache, ordered by recency (LRU).
-    Never,
+    AfterHits(Rereads),
+    /// Evict the least recently used entry (LRU). Entries that were reread are protected, and give
+    /// way only while new entries are being reread too.
+    ByRecency,
 }
 
 /// The parameters of one eviction rule.
@@ -42,20 +45,25 @@ pub(super) const RULES: [EvictionRule; 6] = [
     // Typical mixed workloads.
     EvictionRule {
         window_percent: 5,
-        promotion: Promotion::AfterHits(2),
+        promotion: Promotion::AfterHits(Rereads::Several),
         readmits_to_main: true,
         ..STEADY
     },
     // Recency-dominated workloads: old data is never read again.
-    EvictionRule { window_percent: 100, promotion: Promotion::Never, ..STEADY },
+    EvictionRule {
+        window_percent: 5,
+        promotion: Promotion::ByRecency,
+        protected_percent: 100,
+        ..STEADY
+    },
     // Looping scans mixed with other reads: favours the data that is already cached.
-    EvictionRule { promotion: Promotion::AfterHits(2), ..STEADY },
+    EvictionRule { promotion: Promotion::AfterHits(Rereads::Several), ..STEADY },
     // Slowly changing popularity.
     EvictionRule { window_percent: 10, readmits_to_main: true, ..STEADY },
     // Short bursts of popularity.
     EvictionRule {
         window_percent: 30,
-        promotion: Promotion::AfterHits(1),
+        promotion: Promotion::AfterHits(Rereads::One),
         readmits_to_main: true,
         protected_percent: 0,
     },

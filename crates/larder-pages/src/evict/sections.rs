@@ -11,7 +11,10 @@ use std::ops::Range;
 use larder_core::SEGMENT_PAGES;
 
 use super::{Admission, EvictionPolicy, LaneIndex, NodeId};
-use crate::page_set::{BLOCK, PageSet};
+use crate::{
+    content::LoadKind,
+    page_set::{BLOCK, PageSet},
+};
 
 /// Number of pages per section.
 pub(crate) const SECTION_PAGES: u32 = 32;
@@ -125,9 +128,16 @@ impl SegmentHandle {
         }
     }
 
-    /// Records that a user has asked for `pages`, whose sections must be queued.
-    pub(crate) fn mark_loaded(&self, policy: &mut EvictionPolicy, pages: &PageSet) {
-        pages.groups(SECTION_PAGES).for_each(|it| policy.mark_loaded(self.slot(it), self.lane));
+    /// Records the first read of resident `pages` that were fetched ahead of it.
+    pub(crate) fn touch_first(&self, policy: &mut EvictionPolicy, pages: &PageSet) {
+        pages.groups(SECTION_PAGES).for_each(|it| policy.touch_first(self.slot(it), self.lane));
+    }
+
+    /// Records that `pages`, whose sections must be queued, were cached for later reads.
+    pub(crate) fn mark_loaded(&self, policy: &mut EvictionPolicy, pages: &PageSet, kind: LoadKind) {
+        for section in pages.groups(SECTION_PAGES) {
+            policy.mark_loaded(self.slot(section), self.lane, kind);
+        }
     }
 
     /// Updates the section weights to match the resident `pages`.

@@ -18,6 +18,7 @@ use std::{collections::HashMap, ops::Range};
 
 use super::{
     NameHasher,
+    lists::Hour,
     nodes::{NodeId, QueueNodes},
     queues::LaneQueues,
     rule::{EvictionRule, RULES},
@@ -86,7 +87,8 @@ impl RuleSelector {
     }
 
     /// Simulates a read of a sampled section and returns the rule to apply from now on.
-    pub(super) fn read(&mut self, hash: u64, weight: u16) -> EvictionRule {
+    pub(super) fn read(&mut self, hash: u64, weight: u16, hour: Hour) -> EvictionRule {
+        self.miniatures.iter_mut().for_each(|miniature| miniature.queues.set_hour(hour));
         let capacity = self.capacity >> self.halvings;
         if u64::from(weight) > capacity {
             // Do not simulate a section that is larger than the simulated cache: it would miss
@@ -197,9 +199,7 @@ impl MiniatureCache {
         let Self { queues, nodes, .. } = self;
         let known = self.slots.get(&hash).copied();
         let growing = known.map_or(0..0, |slot| slot.0..slot.0 + 1);
-        if let Some(slot) = known
-            && queues.is_untouched(nodes, slot)
-        {
+        if let Some(slot) = known {
             queues.touch(nodes, slot);
         }
         let more = if known.is_some() { 0 } else { u64::from(weight) };
@@ -278,7 +278,7 @@ mod tests {
         let mut rule = RULES[0];
         for hash in names.map(|name| Random::seeded(name).next()) {
             if selector.samples(hash) {
-                rule = selector.read(hash, 1);
+                rule = selector.read(hash, 1, Hour::default());
             }
             let bound = |miniature: &MiniatureCache| miniature.slots.len() <= SECTIONS_MAX;
             assert!(selector.miniatures.iter().all(bound));
@@ -294,7 +294,7 @@ mod tests {
         let rule = winner(&mut selector, looped.clone());
         assert_ne!(
             rule.promotion,
-            Promotion::Never,
+            Promotion::ByRecency,
             "LRU should lose on a loop larger than the cache"
         );
         let rule = winner(&mut selector, drift(0).chain(drift(200_000)));
@@ -306,7 +306,7 @@ mod tests {
             selector.won
         );
         let rule = winner(&mut selector, looped.clone().chain(looped));
-        assert_ne!(rule.promotion, Promotion::Never, "LRU should lose when the loop returns");
+        assert_ne!(rule.promotion, Promotion::ByRecency, "LRU should lose when the loop returns");
     }
 
     #[test]
@@ -315,7 +315,7 @@ mod tests {
         let mut takeovers = 0;
         for _ in 0..50_000 {
             let (leader, hash) = (selector.leader, Random::seeded(random.below(1_000)).next());
-            selector.read(hash, 1);
+            selector.read(hash, 1, Hour::default());
             takeovers += u32::from(selector.leader != leader);
         }
         assert!(takeovers <= 5, "{takeovers} rule changes on a uniform workload");
@@ -330,7 +330,7 @@ mod tests {
     fn read_all(selector: &mut RuleSelector, names: std::ops::Range<u64>, weight: u16) {
         for hash in names.map(|name| Random::seeded(name).next()) {
             if selector.samples(hash) {
-                selector.read(hash, weight);
+                selector.read(hash, weight, Hour::default());
             }
         }
     }
@@ -395,7 +395,7 @@ mod tests {
         let hash = Random::seeded(7).next();
         assert_eq!(held(&selector), [100; RULES.len()]);
         selector.resize(hash, 200);
-        selector.read(hash, 200);
+        selector.read(hash, 200, Hour::default());
         assert_eq!(held(&selector), [99; RULES.len()]);
         assert!(selector.miniatures.iter().all(|miniature| miniature.queues.weight() == 99));
     }

@@ -2,11 +2,12 @@
 //! Runs the eviction policy on small traces to check what it retains and evicts, and that it
 //! terminates.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, ops::Range, time::Duration};
 
 use larder_core::Random;
 
 use super::{Admission, CacheSimulation, EvictionPolicy, LaneIndex, NodeId};
+use crate::content::LoadKind;
 
 const LANE: LaneIndex = LaneIndex(0);
 const WEIGHT: u64 = 1 << 20;
@@ -79,6 +80,93 @@ fn scan_does_not_evict_hot_entries() {
             let kept = (0..64).filter(|hot| cache.slots.contains_key(hot)).count();
             assert_eq!(kept, 64, "round {round}");
         }
+    }
+}
+
+/// Reads all `names`, and returns how many were hits.
+fn pass(cache: &mut Cache, names: impl IntoIterator<Item = u64>) -> usize {
+    names.into_iter().filter(|name| cache.read(*name)).count()
+}
+
+fn shuffled(names: Range<u64>, random: &Random) -> Vec<u64> {
+    let mut order: Vec<u64> = names.collect();
+    order.sort_by_cached_key(|_| random.next());
+    order
+}
+
+/// Returns caches of 1,000 entries whose pasts make the selector prefer different rules.
+fn used_caches() -> Vec<(&'static str, Cache)> {
+    let random = Random::seeded(6);
+    let looped = (0..20).flat_map(|_| 0..1_500);
+    let drifting =
+        (0..60_000).map(|at| at / 10 + random.below(1_500) * random.below(1_500) / 1_500);
+    let skewed = (0..60_000).map(|_| random.below(9_000) * random.below(9_000) / 9_000);
+    let pasts: [(_, Vec<u64>); 4] = [
+        ("one scan", (0..3_000).collect()),
+        ("a loop", looped.collect()),
+        ("drifting popularity", drifting.collect()),
+        ("stable popularity", skewed.collect()),
+    ];
+    let replay = |(name, past)| {
+        let mut cache = Cache::new(1_000);
+        pass(&mut cache, past);
+        (name, cache)
+    };
+    pasts.into_iter().map(replay).collect()
+}
+
+#[test]
+fn a_working_set_is_cached_by_its_second_pass_whatever_came_before() {
+    let random = Random::seeded(7);
+    for size in [100, 500, 900] {
+        for (past, mut cache) in used_caches() {
+            let passes =
+                [(); 3].map(|()| pass(&mut cache, shuffled(100_000..100_000 + size, &random)));
+            assert!(passes[2] as u64 >= size * 95 / 100, "{passes:?} hits of {size} after {past}");
+        }
+    }
+}
+
+#[test]
+fn a_working_set_displaces_at_once_what_was_not_read_for_a_day() {
+    for (past, mut cache) in used_caches() {
+        cache.policy.set_time(Duration::from_hours(30));
+        let passes = [(); 2].map(|()| pass(&mut cache, 100_000..100_900));
+        assert!(passes[1] >= 880, "{passes:?} hits after {past}");
+    }
+}
+
+#[test]
+fn a_long_scan_spares_a_hot_set_that_rests_for_a_night() {
+    for (past, mut cache) in used_caches() {
+        (0..4).for_each(|_| _ = pass(&mut cache, 100_000..100_500));
+        cache.policy.set_time(Duration::from_hours(16));
+        pass(&mut cache, 200_000..210_000);
+        let kept = (100_000..100_500).filter(|name| cache.slots.contains_key(name)).count();
+        assert!(kept >= 490, "{kept} of 500 are left after {past}");
+    }
+}
+
+#[test]
+fn shuffled_epochs_over_twice_the_capacity_keep_a_stable_half() {
+    let (random, mut cache) = (Random::seeded(8), Cache::new(1_000));
+    let hits: Vec<_> = (0..8).map(|_| pass(&mut cache, shuffled(0..2_000, &random))).collect();
+    assert!(hits[2..].iter().all(|hits| *hits > 900), "{hits:?}");
+}
+
+#[test]
+fn prefetched_entries_wait_for_their_read_unless_it_never_comes() {
+    for (hours, is_kept) in [(1, true), (3, false)] {
+        let mut cache = Cache::new(1_000);
+        (0..3).for_each(|_| _ = pass(&mut cache, 0..1_000));
+        for name in 100_000..100_400 {
+            cache.read(name);
+            cache.policy.mark_loaded(cache.slots[&name], LANE, LoadKind::Predicted);
+        }
+        cache.policy.set_time(Duration::from_hours(hours));
+        (0..2).for_each(|_| _ = pass(&mut cache, 200_000..200_250));
+        let kept = (100_000..100_400).filter(|name| cache.slots.contains_key(name)).count();
+        assert_eq!(kept == 400, is_kept, "{kept} are left after {hours} hours");
     }
 }
 

@@ -138,12 +138,16 @@ impl Catalogue {
         }
         let entry = small.entry();
         self.slab_table.slab_mut(number.slab()).references += 1;
-        if access == AccessKind::Read {
+        if access != AccessKind::Peek {
             self.reads += 1;
-            let lane = self.small_lane(number);
-            self.policy.touch(NodeId::small(number.0), lane, || hash(page));
-            if self.loads.contains(&page.content) {
-                self.policy.mark_loaded(NodeId::small(number.0), lane);
+            self.update_time();
+            let (node, lane) = (NodeId::small(number.0), self.small_lane(number));
+            match access {
+                AccessKind::Read => self.policy.touch(node, lane, || hash(page)),
+                _ => self.policy.touch_first(node, lane),
+            }
+            if let Some(kind) = self.load_of(page.content) {
+                self.policy.mark_loaded(node, lane, kind);
             }
         }
         let file = self.slab_file(number.slab());
@@ -253,9 +257,10 @@ impl Catalogue {
         let class = ownership.effective_class(self.classes.number(class));
         let membership = SlabMembership { class, admitted: entry.origin.admitted };
         let admission = self.add_small_to_class(number, entry.page, membership);
+        self.update_time();
         self.policy.admit(NodeId::small(number.0), admission);
-        if self.loads.contains(&entry.page.content) {
-            self.policy.mark_loaded(NodeId::small(number.0), admission.lane);
+        if let Some(kind) = self.load_of(entry.page.content) {
+            self.policy.mark_loaded(NodeId::small(number.0), admission.lane, kind);
         }
         self.directory_mut(directory).small_files += 1;
         self.release_slab(number.slab());
