@@ -41,6 +41,13 @@ impl Freshness {
         }
     }
 
+    /// Returns the rule that revalidates sooner.
+    #[must_use]
+    pub fn stricter(self, other: Self) -> Self {
+        let limit = |it: &Self| it.lifetime(Duration::ZERO);
+        std::cmp::min_by_key(self, other, limit)
+    }
+
     /// Returns whether a listing or a cached "not found" of this age may be used without
     /// revalidation. New files can appear even if existing ones never change, so `Immutable` uses
     /// the default maximum age here.

@@ -8,6 +8,7 @@
 pub mod attribute;
 pub mod background;
 pub mod body;
+mod cause;
 pub mod checksum;
 pub mod clock;
 pub mod credentials;
@@ -51,6 +52,7 @@ pub mod version;
 
 pub use attribute::Attribute;
 pub use background::TaskKind;
+pub use cause::{Cause, WithCause};
 pub use checksum::crc32c;
 pub use clock::{Clock, Timestamp, UnixMillis};
 pub use credentials::Credentials;

@@ -41,6 +41,25 @@ pub struct ListPage {
     pub next: Option<String>,
 }
 
+impl ListEntry {
+    /// Returns whether the store charges for reading this object, beyond the request and the
+    /// transfer. A read moves an object of Intelligent-Tiering back to its dearest tier.
+    pub fn charges_for_retrieval(&self) -> bool {
+        const CLASSES: [&str; 9] = [
+            "STANDARD_IA",
+            "ONEZONE_IA",
+            "INTELLIGENT_TIERING",
+            "GLACIER_IR",
+            "GLACIER",
+            "DEEP_ARCHIVE",
+            "NEARLINE",
+            "COLDLINE",
+            "ARCHIVE",
+        ];
+        self.storage_class.as_deref().is_some_and(|class| CLASSES.contains(&class))
+    }
+}
+
 impl ListPage {
     /// Returns the first key or prefix.
     pub fn first(&self) -> Option<&str> {

@@ -13,7 +13,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use crate::{PrefetchScheduler, request::RequestTracker};
+use crate::{Cause, PrefetchScheduler, request::RequestTracker};
 
 /// Labels for store requests.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -33,6 +33,17 @@ pub struct StoreOutcomeLabels {
     pub operation: &'static str,
     /// One of [`STORE_OUTCOMES`].
     pub outcome: &'static str,
+}
+
+/// Labels for store requests by cause.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct StoreCauseLabels {
+    /// The mount that the request was for.
+    pub mount: String,
+    /// The name of a [`Cause`].
+    pub cause: &'static str,
+    /// One of [`STORE_OPERATIONS`].
+    pub operation: &'static str,
 }
 
 /// Labels for per-store metrics. Several mounts may share one store.
@@ -181,13 +192,17 @@ metrics! {
         "Requests sent to backing stores, including retries";
     store_read_bytes: Family<StoreLabels, Counter> => "store_read" in Unit::Bytes,
         "Body bytes received from backing stores";
+    store_requests_by_cause: Family<StoreCauseLabels, Counter> => "store_requests_by_cause",
+        "Requests sent to backing stores: for a read, write, revalidation, prefetch, job or lock";
+    store_bytes_by_cause: Family<StoreCauseLabels, Counter> => "store_read_by_cause" in Unit::Bytes,
+        "Body bytes received from backing stores, by cause";
     store_seconds: Family<StoreLabels, Histogram> = Family::new_with_constructor(store_seconds)
         => "store_reply" in Unit::Seconds,
         "Time until the store's response headers arrive";
     store_cost: Family<MountLabels, Gauge<f64, AtomicU64>> => "store_cost",
         "Cost of store requests and transfers since startup, based on the mount's prices";
     store_cost_avoided: Family<MountLabels, Gauge<f64, AtomicU64>> => "store_cost_avoided",
-        "Cost of store requests and transfers avoided by the cache since startup";
+        "Cost avoided by the cache since startup, less that of its own requests; may be negative";
     store_request_limit: Family<StoreAddressLabels, RateGauge>
         => "store_request_limit" in Unit::Other("per_second".to_owned()),
         "Request rate the store can sustain, estimated from its throttling responses; 0: no limit";
@@ -264,6 +279,20 @@ impl Metrics {
     /// Creates a set of metrics, all zero.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Returns the totals of the requests to one mount's store that have this cause.
+    pub fn store_totals_of(&self, mount: &str, cause: Cause) -> StoreTotals {
+        let mut totals = StoreTotals::default();
+        for operation in STORE_OPERATIONS {
+            let labels =
+                StoreCauseLabels { mount: mount.to_owned(), cause: cause.as_str(), operation };
+            let requests = self.store_requests_by_cause.get(&labels).map_or(0, |it| it.get());
+            totals.requests += requests;
+            totals.lists += if BILLED_AS_LIST.contains(&operation) { requests } else { 0 };
+            totals.read_bytes += self.store_bytes_by_cause.get(&labels).map_or(0, |it| it.get());
+        }
+        totals
     }
 
     /// Returns the totals for one mount's store, summed over all operations and outcomes.

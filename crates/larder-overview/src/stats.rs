@@ -16,7 +16,7 @@ pub struct TrafficStats {
     pub saved_requests: u64,
     /// Bytes served from the cache instead of a store.
     pub saved_bytes: u64,
-    /// The cost of the avoided requests and bytes, for mounts with prices.
+    /// The cost of the avoided requests and bytes, less the cache's own, for mounts with prices.
     pub saved_cost: f64,
     /// Requests to stores.
     pub store_requests: u64,
@@ -58,7 +58,9 @@ impl TrafficStats {
     }
 
     pub(crate) fn since(self, earlier: Self) -> Self {
-        self.with(earlier, u64::saturating_sub, |one, other| (one - other).max(0.0))
+        let change = self.with(earlier, u64::saturating_sub, |one, other| one - other);
+        // Savings can shrink. A cost does so only when a mount is removed, and takes its savings along.
+        if change.cost < 0.0 { Self { cost: 0.0, saved_cost: 0.0, ..change } } else { change }
     }
 
     fn with(self, other: Self, count: fn(u64, u64) -> u64, money: fn(f64, f64) -> f64) -> Self {

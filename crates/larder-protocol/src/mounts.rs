@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use larder_core::{Error, FileId, Freshness, Key, MountName, Result, SnapshotName, StoreKind};
+use larder_core::{
+    Error, FileId, Freshness, Key, MountName, Result, SnapshotName, StoreKind, metric::StoreTotals,
+};
 use serde::{Deserialize, Serialize};
 
 /// The description of a mount that all processes share.
@@ -29,6 +31,9 @@ pub struct MountRecord {
     pub is_freshness_chosen: bool,
     /// How long expired metadata may still be used while the store is unavailable.
     pub stale_if_error: Option<Duration>,
+    /// Whether the bucket bills its readers, and not its owner.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_requester_paid: bool,
     /// Whether all nodes see the same files in this store, so that they can serve them to each
     /// other.
     #[serde(default)]
@@ -73,6 +78,15 @@ pub struct Prices {
 }
 
 impl Prices {
+    /// The prices of S3 Standard within one region of North America, in US dollars.
+    pub const AMAZON_S3: Self =
+        Self { per_million_requests: 0.4, per_million_lists: 5.0, per_gib: 0.0 };
+
+    /// Returns the cost of these requests and bytes.
+    pub fn cost_of(&self, StoreTotals { requests, lists, read_bytes }: StoreTotals) -> f64 {
+        self.cost((requests - lists) as f64, read_bytes as f64) + self.cost_of_lists(lists as f64)
+    }
+
     /// Returns the cost of the given read requests and bytes. The arguments may be estimates, and
     /// may be negative to price a difference.
     pub fn cost(&self, requests: f64, bytes: f64) -> f64 {
@@ -192,6 +206,7 @@ mod tests {
             is_shared: false,
             is_writable: false,
             stale_if_error: None,
+            is_requester_paid: false,
             prices: None,
         };
         let key = Key::new("k").expect("legal");

@@ -102,6 +102,7 @@ mod tests {
             freshness: Freshness::default(),
             is_freshness_chosen: false,
             stale_if_error: None,
+            is_requester_paid: false,
             is_shared: false,
             is_writable: false,
             store_decides: None,

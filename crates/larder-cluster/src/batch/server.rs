@@ -135,6 +135,7 @@ impl BatchServer {
                 cached_only: false,
                 had_checksum_error: false,
                 share,
+                is_listed: false,
                 wants_unread: true,
             };
             // Without the data, the requester asks for it separately and sees the error then.

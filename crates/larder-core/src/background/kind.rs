@@ -16,6 +16,8 @@ labels! {
         Prefetch = "prefetch",
         /// The load of a tree that programs are reading.
         TreeLoad = "tree_load",
+        /// A listing that revalidates cached metadata.
+        Revalidation = "revalidation",
         /// A write of pages to a cache disk.
         CacheFill = "cache_fill",
         /// A write of cached metadata to disk.

@@ -16,6 +16,7 @@ use pin_project_lite::pin_project;
 use tokio::task::coop;
 
 use super::{BusyGuard, TaskKind};
+use crate::{Cause, WithCause};
 
 thread_local! {
     /// Whether the innermost [`Tracked`] that is being polled has reached a pending [`Standby`].
@@ -27,7 +28,7 @@ pin_project! {
     pub struct Tracked<F> {
         // Dropped first, because its destructors may spawn more work.
         #[pin]
-        work: F,
+        work: WithCause<F>,
         tracker: Tracker,
     }
 }
@@ -77,8 +78,14 @@ struct CountingWaker(Weak<Mutex<WakeState>>);
 impl TaskKind {
     /// Counts `work` as busy from now until the returned future is dropped.
     pub fn track<F: Future>(self, work: F) -> Tracked<F> {
+        let cause = match self {
+            Self::Prefetch | Self::TreeLoad => Some(Cause::Prefetch),
+            Self::Revalidation => Some(Cause::Revalidation),
+            Self::Job => Some(Cause::Job),
+            _ => Cause::current(),
+        };
         Tracked {
-            work,
+            work: Cause::scope_if(cause, work),
             tracker: Tracker { kind: self, busy: Some(self.begin()), suspendable: None },
         }
     }

@@ -135,6 +135,14 @@ impl PrefetchScheduler {
         (self.fetched_bytes.get_or_create(&labels(predictor)).get(), unread)
     }
 
+    /// Like [`Self::totals`], for all predictors together.
+    pub fn grand_totals(&self) -> (u64, u64) {
+        let labels = || NAMES.into_iter().map(|name| [("predictor", name)]);
+        let fetched = labels().filter_map(|it| Some(self.fetched_bytes.get(&it)?.get())).sum();
+        let unread: i64 = labels().filter_map(|it| Some(self.unread_bytes.get(&it)?.get())).sum();
+        (fetched, unread.max(0).cast_unsigned())
+    }
+
     /// Moves on to the monotonic time `now`. Call this on misses, so that warm reads need no clock.
     pub fn advance(&self, now: Duration) {
         let ((period, accounts), now) =

@@ -391,6 +391,7 @@ fn filesystem_with_budget(
         is_shared: false,
         is_writable: false,
         stale_if_error: None,
+        is_requester_paid: false,
         prices: None,
     };
     Filesystem::new(FilesystemParts {

@@ -39,6 +39,7 @@ fn test_context(readiness: &Readiness, directory: &Path) -> HttpContext {
         is_shared: false,
         is_writable: false,
         stale_if_error: None,
+        is_requester_paid: false,
         prices: None,
     };
     let worker = Arc::new(MockWorker(record.clone()));

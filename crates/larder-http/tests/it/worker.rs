@@ -186,7 +186,13 @@ impl AdminService for MockWorker {
                 fault: Some("/secret-disk/pages/ab can't be read".into()),
                 scrub: None,
             }],
+            prefetched_bytes: 0,
+            prefetched_unread_bytes: 0,
             mounts: vec![MountReport {
+                accesses: 0,
+                accesses_waited: 0,
+                causes: Vec::new(),
+                revalidation: None,
                 record: self.0.clone(),
                 store_requests: 2,
                 store_read_bytes: 10,
@@ -212,8 +218,7 @@ impl AdminService for MockWorker {
                 ttl_s: None,
                 quota_bytes: None,
                 quota_files: None,
-                resident_bytes: 0,
-                resident_files: 0,
+                ..RuleReport::default()
             }],
         })
     }

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Datasets, and the rules and pins that keep them cached.
 
-use larder_core::{Path, Priority, UnixMillis};
+use larder_core::{Freshness, Path, Priority, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use super::zone::{Zone, ZoneReport};
+use super::{
+    bill::RevalidationCost,
+    zone::{Zone, ZoneReport},
+};
 
 /// A path rule, and the cache usage of the files it covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +29,22 @@ pub struct RuleReport {
     pub quota_bytes: Option<u64>,
     /// The maximum number of cached files.
     pub quota_files: Option<u64>,
+    /// How long the files' metadata is used before it is revalidated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freshness: Option<Freshness>,
+    /// How much longer it may be used while the store is unreachable, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale_if_error_s: Option<u64>,
+    /// Whether the settings that it does not name come from the rules above it. If not, they have
+    /// their defaults.
+    #[serde(default)]
+    pub inherits: bool,
+    /// Whether an inheriting rule names its priority, even if that is `normal`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub names_priority: bool,
+    /// When a command has set its freshness. Older metadata must be revalidated once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freshness_since: Option<UnixMillis>,
     /// Disk space allocated to the files, in bytes.
     pub resident_bytes: u64,
     /// The number of files with at least one cached page.
@@ -78,6 +97,9 @@ pub struct DatasetReport {
     /// The zones that were measured. Empty in a cluster without zones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<ZoneReport>,
+    /// What revalidation costs while all its files are being read; `None` if they never expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revalidation: Option<RevalidationCost>,
 }
 
 /// Asks how many bytes of a load one zone can keep at most.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::advice::CapacityAdvice;
 use crate::mounts::MountRecord;
 
+use super::bill::{CauseReport, RevalidationCost};
 pub use super::dataset::RuleReport;
 pub use super::listing::{ListEntry, ListPage, ListReply, ListRequest, ListStart};
 pub use super::peer::NodeReport;
@@ -315,6 +316,12 @@ pub struct WorkerReport {
     pub mounts: Vec<MountReport>,
     /// What a smaller or larger cache would have saved.
     pub advice: CapacityAdvice,
+    /// Bytes fetched ahead of readers since start.
+    #[serde(default)]
+    pub prefetched_bytes: u64,
+    /// How many of `prefetched_bytes` nobody has read.
+    #[serde(default)]
+    pub prefetched_unread_bytes: u64,
     /// Each path rule.
     pub rules: Vec<RuleReport>,
     /// The cluster's nodes, this one first; empty if there is no cluster.
@@ -410,8 +417,21 @@ pub struct MountReport {
     pub avoided_requests: u64,
     /// The cost of store requests and transfers; `None` without prices.
     pub cost: Option<f64>,
-    /// The cost of the requests and transfers that the cache avoided.
+    /// The cost of the requests and transfers that the cache avoided, less that of its own
+    /// listings, loads and unread prefetches. It may be negative.
     pub cost_avoided: Option<f64>,
+    /// Reads and metadata lookups since start.
+    #[serde(default)]
+    pub accesses: u64,
+    /// How many of `accesses` waited for the store, if only for a revalidation.
+    #[serde(default)]
+    pub accesses_waited: u64,
+    /// The store requests by cause, without the causes that have none.
+    #[serde(default)]
+    pub causes: Vec<CauseReport>,
+    /// What revalidation would cost if it went on as since start; `None` while that is negligible.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revalidation: Option<RevalidationCost>,
     /// The last error of the store, if its last request failed.
     pub last_error: Option<String>,
     /// Names in the store that can't be listed, grouped by reason.
@@ -480,6 +500,7 @@ mod tests {
             is_shared: false,
             is_writable: false,
             stale_if_error: None,
+            is_requester_paid: false,
             prices: None,
         };
         let idle = MountReport {
@@ -494,6 +515,10 @@ mod tests {
             avoided_requests: 0,
             cost: None,
             cost_avoided: None,
+            accesses: 0,
+            accesses_waited: 0,
+            causes: Vec::new(),
+            revalidation: None,
             last_error: None,
             omitted: Vec::new(),
         };

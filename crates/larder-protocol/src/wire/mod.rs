@@ -7,6 +7,7 @@
 
 pub mod advice;
 pub mod batch;
+pub mod bill;
 pub mod body;
 pub mod dataset;
 mod file_result;

@@ -87,9 +87,12 @@ pub struct PieceRequest {
     #[serde(default)]
     #[serde(rename = "doubted")]
     pub had_checksum_error: bool,
-    /// The name of the access key whose cache quota is charged for the fetched data.
+    /// The name of the reader's access key, whose cache quota is charged for the fetched data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<String>,
+    /// Whether a program on the requester has recently listed the file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_listed: bool,
     /// Whether the requester supports [`PiecePart::Unread`] markers.
     #[serde(default)]
     pub wants_unread: bool,
@@ -136,14 +139,17 @@ pub struct PeerRequest {
     /// The operation to perform.
     #[serde(rename = "question")]
     pub operation: PeerOperation,
+    /// The label of the [`larder_core::Cause`] for any store request that this one leads to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
 }
 
 /// The operation of a [`PeerRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerOperation {
-    /// Return a file's current metadata, from a store request that starts after this request
-    /// arrives. Also start fetching the range that the requester will read next.
+    /// Return a file's current metadata. If that takes a request to the store, also start fetching
+    /// the range that the requester will read next.
     Open {
         /// The file to open.
         key: Key,
@@ -151,6 +157,9 @@ pub enum PeerOperation {
         span: RangeSpec,
         /// Whether the requester needs attributes.
         attributes: bool,
+        /// The greatest age of cached metadata that will do. Earlier releases always ask the store.
+        #[serde(default)]
+        age_max: Duration,
         /// The name of the access key whose cache quota is charged for the fetched data.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         share: Option<String>,

@@ -132,6 +132,13 @@ pub trait MetadataService: Send + Sync + Debug {
     async fn list(&self, request: ListRequest, lookup_key: Option<&str>) -> Result<ListReply>;
     /// Returns whether a lookup of `key` with [`Self::list`] would be served from the cache.
     fn has_page(&self, request: ListRequest, key: &str) -> bool;
+    /// Returns whether `name` is a directory because a file below it has fresh metadata, with the
+    /// age of that evidence. `name` has no trailing slash.
+    async fn known_directory(&self, _name: &Path) -> Option<Duration> {
+        None
+    }
+    /// Records that a program has asked for this listing, and so knows the names in it.
+    fn record_listing(&self, _request: &ListRequest) {}
 }
 
 /// Tracks and ends the validity of cached metadata.
@@ -171,9 +178,17 @@ pub trait LoadService: Send + Sync + Debug {
     fn cached_bytes(&self, content: FileContent) -> u64;
     /// Returns the capacity of the cache in bytes.
     fn cache_capacity(&self) -> u64;
-    /// Attributes upcoming cache fills for this file to the named access key, so that they count
-    /// against its quota.
+    /// Attributes upcoming reads and cache fills of this file to the named access key, so that they
+    /// count against its quota, and as its evidence for prefetching.
     fn charge(&self, path: Path, key: &str);
+    /// Sets the source of the keys' permissions, which limit what is prefetched for them.
+    fn set_read_permissions(&self, permissions: Arc<dyn ReadPermissions>);
+}
+
+/// Says what an access key may read. It never authorizes a request.
+pub trait ReadPermissions: Send + Sync + Debug {
+    /// Returns whether the policy of the key with this name allows it to read `path`.
+    fn may_read(&self, key: &str, path: &Path) -> bool;
 }
 
 /// Changes files in their stores.

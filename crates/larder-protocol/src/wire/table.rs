@@ -71,6 +71,8 @@ pub struct CachePolicy {
     pub tables: Vec<(Path, Arc<[TableFile]>)>,
     /// The pinned directories.
     pub directories: Vec<Path>,
+    /// The size of each pinned directory when it was pinned.
+    pub pinned_bytes: std::collections::BTreeMap<Path, u64>,
     /// The rules.
     pub rules: Vec<super::message::RuleReport>,
     /// The directories in which cached files may have been pinned or released.

@@ -334,6 +334,7 @@ pub(crate) fn filesystem(memory: Arc<MockWorker>) -> Arc<Filesystem> {
         is_shared: false,
         is_writable: false,
         stale_if_error: None,
+        is_requester_paid: false,
         prices: None,
     };
     Filesystem::new(FilesystemParts {

@@ -9,8 +9,8 @@ use std::{future::Future, sync::Arc};
 
 use futures::{StreamExt, stream};
 use larder_core::{
-    Clock, Key, Metrics, MountName, RangeSpec, Result,
-    metric::{StoreLabels, StoreOutcomeLabels},
+    Cause, Clock, Key, Metrics, MountName, RangeSpec, Result,
+    metric::{StoreCauseLabels, StoreLabels, StoreOutcomeLabels},
     request::{PendingWait, Wait, wait},
 };
 
@@ -41,6 +41,7 @@ impl Meter {
     ) -> Result<T> {
         let start = self.clock.elapsed();
         let mut guard = OutcomeGuard { meter: self, operation, outcome: "cancelled" };
+        self.metrics.store_requests_by_cause.get_or_create(&self.cause_labels(operation)).inc();
         let _waiting = wait(Wait::Store);
         let result = request.await;
         guard.outcome = result.as_ref().map_or_else(|error| error.kind().as_str(), |_| "ok");
@@ -53,15 +54,24 @@ impl Meter {
         StoreLabels { mount: self.mount.to_string(), operation }
     }
 
+    fn cause_labels(&self, operation: &'static str) -> StoreCauseLabels {
+        let is_read = matches!(operation, "stat" | "list" | "read");
+        let cause = Cause::current().unwrap_or(if is_read { Cause::Read } else { Cause::Write });
+        StoreCauseLabels { mount: self.mount.to_string(), cause: cause.as_str(), operation }
+    }
+
     /// Counts the bytes of a body as they are streamed, and marks the waits for them.
     fn body(&self, mut body: ByteStream) -> ByteStream {
         let mut pending = PendingWait::default();
         let body =
             stream::poll_fn(move |cx| pending.observe(Wait::Store, body.poll_next_unpin(cx)));
         let bytes = self.metrics.store_read_bytes.get_or_create(&self.labels("read")).clone();
+        let labels = self.cause_labels("read");
+        let of_cause = self.metrics.store_bytes_by_cause.get_or_create(&labels).clone();
         body.inspect(move |chunk| {
             if let Ok(chunk) = chunk {
                 bytes.inc_by(chunk.len() as u64);
+                of_cause.inc_by(chunk.len() as u64);
             }
         })
         .boxed()

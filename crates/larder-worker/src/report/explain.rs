@@ -61,7 +61,7 @@ impl Explainer {
             total_pages: 0,
             resident_bytes: 0,
             fetches: 0,
-            rule: self.rules.current().find(path).map(|rule| self.rules.rule_report(rule)),
+            rule: self.rules.current().deciding_rule(path).map(|rule| self.rules.rule_report(rule)),
             holders: Vec::new(),
         };
         if let Some(status) = status {
@@ -104,6 +104,11 @@ impl Explainer {
             Reason::Mount(Freshness::MaxAge(limit)) => {
                 by_rule(&format!("the mount allows {} s", limit.as_secs()))
             }
+            Reason::Rule(Freshness::MaxAge(limit)) => {
+                by_rule(&format!("its rule allows {} s", limit.as_secs()))
+            }
+            Reason::Rule(Freshness::Immutable) => by_rule("its rule makes it immutable"),
+            Reason::Rule(Freshness::Always) => by_rule("its rule revalidates on every open"),
             Reason::Mount(Freshness::Immutable) => by_rule("the mount is immutable"),
             Reason::Mount(Freshness::Always) => by_rule("the mount revalidates on every open"),
         };

@@ -3,6 +3,7 @@
 //! and the estimated effect of other cache sizes (`advice`).
 
 mod advice;
+mod bill;
 mod explain;
 mod status;
 

@@ -11,7 +11,7 @@ use larder_protocol::{
     wire::message::{CacheOutcome, DiskState, MountReport, WorkerReport},
 };
 
-use super::advice::advice;
+use super::{advice::advice, bill::Bill};
 use crate::{
     advisor::CacheSizeAdvisor,
     foundation::Foundation,
@@ -19,6 +19,7 @@ use crate::{
     peers::PeerRouter,
     resident::{CacheDirectories, disks},
     resources::Resources,
+    revalidation::Revalidator,
     rules::RuleEngine,
 };
 
@@ -37,6 +38,7 @@ pub(crate) struct Reporter {
     router: Arc<PeerRouter>,
     rules: Arc<RuleEngine>,
     directories: Arc<CacheDirectories>,
+    revalidator: Arc<Revalidator>,
 }
 
 impl Reporter {
@@ -44,6 +46,7 @@ impl Reporter {
         resources: &Resources,
         foundation: &Foundation,
         directories: &Arc<CacheDirectories>,
+        revalidator: &Arc<Revalidator>,
     ) -> Arc<Self> {
         Arc::new(Self {
             started: resources.clock.elapsed(),
@@ -58,6 +61,7 @@ impl Reporter {
             router: Arc::clone(&foundation.router),
             rules: Arc::clone(&foundation.rules),
             directories: Arc::clone(directories),
+            revalidator: Arc::clone(revalidator),
         })
     }
 
@@ -66,6 +70,7 @@ impl Reporter {
         let (usage, now) = (self.pages.usage(), self.clock.now());
         let counted = || usage.iter().filter(|disk| disks::is_in_service(disk));
         let sum = |part: fn(&larder_pages::DiskUsage) -> u64| counted().map(part).sum();
+        let (prefetched_bytes, prefetched_unread_bytes) = self.metrics.prefetch.grand_totals();
         let report = WorkerReport {
             id: self.id.to_string(),
             uptime_s: self.clock.elapsed().saturating_sub(self.started).as_secs(),
@@ -78,6 +83,8 @@ impl Reporter {
             disks: usage.iter().map(|disk| disks::report(disk, now)).collect(),
             mounts: self.mounts.all().map(|mount| self.mount_report(&mount)).collect(),
             advice: advice(&self.advisor, &self.mounts),
+            prefetched_bytes,
+            prefetched_unread_bytes,
             rules: self.rules.rule_reports(),
             nodes: self.router.cluster().map(|nodes| nodes.report()).unwrap_or_default(),
         };
@@ -136,26 +143,28 @@ impl Reporter {
         let hits = [CacheOutcome::Hit, CacheOutcome::Revalidated, CacheOutcome::StaleIfError];
         let reads_hit = hits.map(|outcome| counters.reads(outcome)).iter().sum();
         let missed = counters.reads(CacheOutcome::Part) + counters.reads(CacheOutcome::Miss);
-        // Without a cache, each of these hits would have been one request.
-        let avoided_requests =
-            counters.reads(CacheOutcome::Hit) + counters.stats(CacheOutcome::Hit);
-        let cache_read_bytes = counters.from_cache.get();
-        let cost = |(requests, lists): (u64, u64), bytes: u64| {
-            let prices = mount.record.prices?;
-            Some(prices.cost(requests as f64, bytes as f64) + prices.cost_of_lists(lists as f64))
-        };
+        let bill = Bill { mount, metrics: &self.metrics };
+        let accesses = |outcome| counters.reads(outcome) + counters.stats(outcome);
+        let all_accesses =
+            CacheOutcome::ALL.map(accesses).iter().sum::<u64>() + counters.listing_waits.get();
+        let directory = self.revalidator.busiest_directory(&mount.record.name);
         MountReport {
             record: mount.record.clone(),
             store_requests: totals.requests,
             store_read_bytes: totals.read_bytes,
-            cache_read_bytes,
+            cache_read_bytes: counters.from_cache.get(),
             streamed_read_bytes: counters.from_store.get(),
             loaded_bytes: counters.loaded.get(),
             reads: reads_hit + missed,
             reads_hit,
-            avoided_requests,
-            cost: cost((totals.requests - totals.lists, totals.lists), totals.read_bytes),
-            cost_avoided: cost((avoided_requests, 0), cache_read_bytes),
+            avoided_requests: bill.avoided_requests(),
+            cost: mount.record.prices.map(|it| it.cost_of(totals)),
+            cost_avoided: bill.net_savings(),
+            accesses: all_accesses,
+            accesses_waited: all_accesses - accesses(CacheOutcome::Hit).min(all_accesses),
+            causes: bill.causes(),
+            revalidation: bill
+                .revalidation(self.clock.elapsed().saturating_sub(self.started), directory),
             last_error: mount.last_error(),
             omitted: mount.skipped_names(),
         }

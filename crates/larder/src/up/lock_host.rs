@@ -12,7 +12,7 @@ use larder_async_trait::async_trait;
 use larder_client::{Filesystem, MountRecord};
 use larder_cluster::{Cluster, ClusterKey};
 use larder_core::{
-    Error, ErrorKind, Key, Random, RangeSpec, Result, RetryPolicy, StoreKind, Version,
+    Cause, Error, ErrorKind, Key, Random, RangeSpec, Result, RetryPolicy, StoreKind, Version,
     path::SNAPSHOTS,
 };
 use larder_locks::{Domain, LockHost, LockService, Roster};
@@ -129,7 +129,8 @@ impl LockHost for NodeLockHost {
         let scratch = directory.key("probe")?;
         let test = || async {
             // A register shows that another node has tested the store.
-            Ok(self.read(domain).await?.is_some() || directory.store.can_swap(&scratch).await?)
+            Ok(self.read(domain).await?.is_some()
+                || Cause::Lock.scope(directory.store.can_swap(&scratch)).await?)
         };
         let clock = self.filesystem.clock();
         // One test can fail by chance, for example if a tool deletes the scratch object meanwhile.
@@ -142,7 +143,8 @@ impl LockHost for NodeLockHost {
     async fn read(&self, domain: &Domain) -> Result<Option<(Bytes, Version)>> {
         let directory = self.directory(domain)?;
         let register = directory.key(&self.register)?;
-        match directory.store.foreground().read(&register, RangeSpec::All, &Condition::None).await {
+        let store = directory.store.foreground();
+        match Cause::Lock.scope(store.read(&register, RangeSpec::All, &Condition::None)).await {
             Ok(ReadOutcome::Content(found)) => {
                 let chunks: Vec<Bytes> = found.body.try_collect().await?;
                 Ok(Some((chunks.concat().into(), found.status.version)))
@@ -160,7 +162,8 @@ impl LockHost for NodeLockHost {
         expected: Option<Version>,
     ) -> Result<bool> {
         let directory = self.directory(domain)?;
-        directory.store.swap(&directory.key(&self.register)?, content, expected.as_ref()).await
+        let register = directory.key(&self.register)?;
+        Cause::Lock.scope(directory.store.swap(&register, content, expected.as_ref())).await
     }
 
     async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {
