@@ -78,6 +78,11 @@ impl<'a> Survey<'a> {
         Ok(this)
     }
 
+    /// Returns the path of one file of the directory.
+    pub(crate) fn any_file(&self) -> Option<Path> {
+        Some(Path::new(self.mount.clone(), self.files.get(self.files.len() / 2)?.0.key.clone()))
+    }
+
     pub(crate) fn bytes(&self) -> f64 {
         self.files.iter().map(|(file, weight)| file.status.length as f64 * weight.0).sum()
     }

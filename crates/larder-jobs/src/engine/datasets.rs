@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use larder_client::{Caller, zone::Zone};
-use larder_core::{Error, Path, Result, UnixMillis};
-use larder_protocol::wire::{
-    dataset::{DatasetReport, PinReport, RoomRequest, RuleReport},
-    job::{Job, JobKind, JobOptions},
+use larder_core::{Error, Path, Result, StoreKind, UnixMillis};
+use larder_protocol::{
+    mounts::MountRecord,
+    wire::{
+        bill::RevalidationCost,
+        dataset::{DatasetReport, PinReport, RoomRequest, RuleReport},
+        job::{Job, JobKind, JobOptions},
+    },
 };
 
 use crate::state::pins::is_within;
@@ -83,7 +87,17 @@ impl Jobs {
             it.path == "/" || it.path.parse().is_ok_and(|it: Path| it.covers(path))
         };
         report.rule = filesystem.report().await?.rules.into_iter().rfind(applies);
-        let prices = filesystem.mount(&path.mount)?.prices;
+        let MountRecord { prices, kind, .. } = filesystem.mount(&path.mount)?;
+        let file = survey.any_file().filter(|_| kind == StoreKind::Objects);
+        report.revalidation = file.and_then(|file| {
+            let (lifetime, name) = (filesystem.lifetime(&file, Duration::ZERO), path.to_string());
+            RevalidationCost::of_listings(
+                report.files,
+                lifetime,
+                prices,
+                name.trim_end_matches('/').to_owned(),
+            )
+        });
         report.load_cost =
             prices.map(|it| it.cost(report.load_requests as f64, report.load_bytes as f64));
         Ok(report)

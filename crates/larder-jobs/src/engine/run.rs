@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use larder_core::{Error, Result, RetryPolicy};
+use larder_core::{Cause, Error, Result, RetryPolicy};
 use larder_protocol::{
     member::WorkerId,
     wire::job::{Job, JobError, JobState, KeyRange, Upload, Voter},
@@ -169,7 +169,9 @@ impl JobRunner {
                         && scheduler.is_planner(&run.job, &nodes)
                     {
                         is_planning = true;
-                        tasks.spawn(Arc::clone(run).plan(round, Arc::clone(&listed)));
+                        tasks.spawn(
+                            Cause::Job.scope(Arc::clone(run).plan(round, Arc::clone(&listed))),
+                        );
                     }
                     if let Some(next) = range.filter(|_| may_take && mine.len() < RANGES)
                         && let Ok(turn) = Arc::clone(&starting).try_lock_owned()
@@ -180,7 +182,8 @@ impl JobRunner {
                         let (run, permits) = (Arc::clone(run), Arc::clone(&permits));
                         let files = listed.take(&at);
                         tasks.spawn(async move {
-                            let work = Box::pin(run.process_range(next, files, &permits, turn));
+                            let work = run.process_range(next, files, &permits, turn);
+                            let work = Box::pin(Cause::Job.scope(work));
                             SubtaskResult::KeyRange(at, run.under_lease(work).await)
                         });
                         continue;

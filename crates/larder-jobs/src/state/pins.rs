@@ -202,8 +202,19 @@ impl Pins {
                 )));
             }
         }
+        let rule = rule.map(|it| self.with_freshness_time(it));
         self.map.edit(&key_of(path), rule.map_or(Edit::Remove, |it| Edit::Put(json!(it))))?;
         self.confirm(&[key_of(path)]).await
+    }
+
+    /// Records since when a rule has had its freshness. Setting the same one again changes nothing.
+    fn with_freshness_time(&self, rule: &RuleReport) -> RuleReport {
+        let same = self
+            .rules()
+            .into_iter()
+            .find(|it| (&it.path, it.freshness) == (&rule.path, rule.freshness));
+        let since = same.and_then(|it| it.freshness_since).unwrap_or(self.filesystem.clock().now());
+        RuleReport { freshness_since: rule.freshness.map(|_| since), ..rule.clone() }
     }
 
     /// Releases the pins whose directories match. Their files stay cached until they are evicted.
@@ -321,9 +332,12 @@ impl Pins {
         let pinned = here.clone().filter(|it| it.pin.snapshot.is_some());
         let tables = pinned.map(|it| (it.pin.directory.clone(), Arc::clone(&it.files))).collect();
         let held = here.filter(|it| it.pin.is_held() && it.pin.snapshot.is_none());
+        let pinned_bytes =
+            held.clone().map(|it| (it.pin.directory.clone(), it.pin.bytes)).collect();
         let directories = held.map(|it| it.pin.directory.clone()).collect();
         let changed = applied.changed.iter().cloned().collect();
-        let pinned = CachePolicy { tables, directories, rules: rules.clone(), changed };
+        let pinned =
+            CachePolicy { tables, directories, pinned_bytes, rules: rules.clone(), changed };
         let filesystem = Arc::clone(&self.filesystem);
         unblock(move || filesystem.admin().set_cache_policy(pinned)).await??;
         applied.changed.clear();

@@ -7,6 +7,8 @@
 //! `verdict` decides whether cached metadata may be used.
 
 mod cost;
+mod freshness;
+mod freshness_rules;
 mod purge_times;
 mod state;
 mod streams;
@@ -18,6 +20,7 @@ mod version;
 mod watermark;
 
 pub(crate) use cost::ThroughputMeter;
+pub(crate) use freshness_rules::FreshnessRule;
 pub(crate) use state::Mount;
 pub use state::OpenedMount;
 pub(crate) use streams::StreamTracker;

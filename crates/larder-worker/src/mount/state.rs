@@ -7,12 +7,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
 use larder_core::{
     ContentId, ErrorKind, FileContent, FileId, FileStatus, Freshness, Key, Metrics, Result,
-    StoreKind, Timestamp, UnixMillis, Version,
+    StoreKind, Timestamp, Version,
     metric::{ReadLabels, SourceLabels},
 };
 use larder_protocol::{
@@ -28,12 +27,8 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::sync::OnceCell;
 
 use super::{
-    cost::StoreCost,
-    purge_times::PurgeTimes,
-    streams::ParallelismEstimator,
-    timeline::Timeline,
-    unresponsive::UnresponsivePeers,
-    verdict::{Evidence, Subject, Verdict, verdict},
+    cost::StoreCost, freshness_rules::FreshnessRules, purge_times::PurgeTimes,
+    streams::ParallelismEstimator, timeline::Timeline, unresponsive::UnresponsivePeers,
     watermark::Watermark,
 };
 
@@ -70,6 +65,7 @@ pub(crate) struct Mount {
     pub(crate) counters: MountCounters,
     /// Peers that recently timed out on a request for this mount.
     pub(crate) unresponsive_peers: UnresponsivePeers,
+    pub(super) freshness_rules: Arc<FreshnessRules>,
     last_error: Mutex<Option<String>>,
 }
 
@@ -113,6 +109,10 @@ pub(crate) struct MountCounters {
     pub(crate) from_store: Counter,
     /// Bytes that loads fetched from the store into the cache.
     pub(crate) loaded: Counter,
+    /// An estimate of the requests that those loads have sent.
+    pub(crate) load_requests: Counter,
+    /// Lookups of names that have waited for a listing.
+    pub(crate) listing_waits: Counter,
     reads: BTreeMap<CacheOutcome, Counter>,
     stats: BTreeMap<CacheOutcome, Counter>,
 }
@@ -134,6 +134,8 @@ impl MountCounters {
             from_cache: bytes("cache"),
             from_store: bytes("store"),
             loaded: bytes("load"),
+            load_requests: Counter::default(),
+            listing_waits: Counter::default(),
             reads: by_outcome(&metrics.reads),
             stats: by_outcome(&metrics.stats),
         }
@@ -177,7 +179,7 @@ impl Mount {
     pub(super) fn new(
         store: OpenedMount,
         (account, history): (usize, Arc<MountHistory>),
-        streams: Arc<ParallelismEstimator>,
+        (streams, freshness_rules): (Arc<ParallelismEstimator>, Arc<FreshnessRules>),
         metrics: &Metrics,
     ) -> Self {
         let OpenedMount { record, storage } = store;
@@ -193,6 +195,7 @@ impl Mount {
             streams,
             account,
             unresponsive_peers: UnresponsivePeers::default(),
+            freshness_rules,
             last_error: Mutex::default(),
         }
     }
@@ -287,24 +290,6 @@ impl Mount {
         Timestamp(self.history.distrusted_at.load(Ordering::SeqCst))
     }
 
-    /// Decides whether metadata that was requested at the time `checked` may be used.
-    pub(crate) fn verdict(
-        &self,
-        subject: Subject,
-        checked: Option<UnixMillis>,
-        now: UnixMillis,
-    ) -> Verdict {
-        verdict(Evidence {
-            subject,
-            checked,
-            now,
-            freshness: self.record.freshness,
-            is_freshness_chosen: self.record.is_freshness_chosen,
-            distrusted: self.distrusted_at().millis(),
-            watermark: self.history.watermark.get().millis(),
-        })
-    }
-
     /// Records that the name stops referring to this store. Requests that still hold the mount
     /// finish, but cache no metadata under its name.
     pub(crate) fn retire(&self) {
@@ -319,16 +304,6 @@ impl Mount {
     /// Returns whether the answer to a request that was `sent` at that time must leave no trace.
     pub(crate) fn forgets_answers_from(&self, sent: Timestamp) -> bool {
         self.is_retired() || self.freed_at() > sent
-    }
-
-    /// Returns whether metadata of this age may be served while the store is unavailable.
-    pub(crate) fn allows_stale(&self, age: Duration) -> bool {
-        let Some(grace) = self.record.stale_if_error else { return false };
-        match self.record.freshness {
-            Freshness::Immutable => true,
-            Freshness::MaxAge(limit) => age <= limit.saturating_add(grace),
-            Freshness::Always => age <= grace,
-        }
     }
 
     /// Returns the names skipped so far in listings of this mount's store, grouped by reason.

@@ -14,6 +14,7 @@ use larder_protocol::wire::peer::PieceRequest;
 use parking_lot::{Mutex, RwLock};
 
 use super::{
+    freshness_rules::FreshnessRules,
     state::{Mount, MountHistory, OpenedMount},
     streams::ParallelismEstimator,
 };
@@ -29,13 +30,13 @@ pub(crate) struct WorkerMounts {
     /// When a peer last reported a change to a mount that this node did not share, as a
     /// [`Timestamp`]. The node may still have metadata of it, and may get the mount later.
     foreign_change: AtomicI64,
+    pub(crate) freshness: Arc<FreshnessRules>,
 }
 
 impl WorkerMounts {
     pub(crate) fn new(stores: Vec<OpenedMount>, metrics: &Metrics) -> Self {
-        let (by_name, streams) = (RwLock::default(), Mutex::default());
-        let mounts =
-            Self { by_name, streams, count: AtomicU32::new(0), foreign_change: AtomicI64::new(0) };
+        let (by_name, streams, count, foreign_change, freshness) = Default::default();
+        let mounts = Self { by_name, streams, count, foreign_change, freshness };
         stores.into_iter().for_each(|store| mounts.add(store, usize::MAX, metrics));
         mounts
     }
@@ -62,7 +63,8 @@ impl WorkerMounts {
                 ((number as usize).min(accounts - 1), Arc::new(MountHistory::new(number)))
             }
         };
-        let mount = Arc::new(Mount::new(store, past, streams, metrics));
+        let mount =
+            Arc::new(Mount::new(store, past, (streams, Arc::clone(&self.freshness)), metrics));
         self.by_name.write().insert(name, mount);
     }
 

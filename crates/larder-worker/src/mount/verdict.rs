@@ -59,6 +59,8 @@ pub(crate) enum Reason {
     NewerFile,
     /// The mount's freshness.
     Mount(Freshness),
+    /// The freshness that a rule has set for the path.
+    Rule(Freshness),
     /// The rule for this kind of file of a table.
     Table(Freshness),
 }
@@ -101,7 +103,7 @@ pub(crate) fn verdict(evidence: Evidence) -> Verdict {
     };
     let age = if checked.since(now) > CLOCK_SKEW_MAX { Duration::MAX } else { now.since(checked) };
     let lifetime = match reason {
-        Reason::Mount(rule) | Reason::Table(rule) => rule.lifetime(age),
+        Reason::Mount(rule) | Reason::Rule(rule) | Reason::Table(rule) => rule.lifetime(age),
         Reason::MayHaveChanged | Reason::NewerFile => None,
     };
     Verdict { lifetime, reason }

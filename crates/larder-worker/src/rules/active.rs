@@ -12,7 +12,7 @@ use std::{
 use larder_core::{Path, Result};
 use parking_lot::{Mutex, RwLock};
 
-use super::rule::{CacheDecision, RulePath, RuleSet};
+use super::{rule::RulePath, set::RuleSet};
 
 /// The rules currently in effect.
 #[derive(Debug)]
@@ -47,8 +47,7 @@ impl ActiveRules {
     /// Returns whether a rule excludes `path` from the cache. Takes no lock if there is no such
     /// rule.
     pub(crate) fn bypasses_cache(&self, path: &Path) -> bool {
-        self.has_bypass.load(Ordering::Relaxed)
-            && self.current().cache_decision(path) == CacheDecision::Bypass
+        self.has_bypass.load(Ordering::Relaxed) && self.current().bypasses_cache(path)
     }
 
     pub(crate) fn current(&self) -> Arc<RuleSet> {

@@ -11,7 +11,9 @@ use std::{
     thread,
 };
 
-use larder_core::{Clock, ContentId, Error, Key, Path, Result, TaskKind};
+use larder_core::{
+    Clock, ContentId, Error, FileStatus, Freshness, Key, Path, Result, TaskKind, UnixMillis,
+};
 use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::{ContentClass, PageStore};
 use larder_protocol::wire::message::RuleReport;
@@ -20,11 +22,13 @@ use super::{
     active::{ActiveRules, RulesRevision},
     freshness::LogListings,
     pins::PinnedFiles,
-    rule::{CacheDecision, Rule, RulePath, RuleSet},
+    rule::{Rule, RulePath},
+    set::{CacheDecision, RuleSet},
 };
 use crate::{
     metadata::is_trace_key,
-    mount::{Mount, WorkerMounts},
+    mount::{FreshnessRule, Mount, WorkerMounts},
+    peers::PeerRouter,
     resources::Resources,
 };
 
@@ -38,17 +42,24 @@ const LOAD_WAITS_MAX: u32 = 60;
 pub(crate) struct RuleEngine {
     pub(super) active: ActiveRules,
     mounts: Arc<WorkerMounts>,
+    router: Arc<PeerRouter>,
     meta: Arc<MetaStore>,
-    pages: Arc<PageStore>,
+    pub(super) pages: Arc<PageStore>,
     pub(super) clock: Clock,
     pub(super) log_listings: LogListings,
 }
 
 impl RuleEngine {
-    pub(crate) fn new(resources: &Resources, initial: &Arc<RuleSet>) -> Arc<Self> {
+    pub(crate) fn new(
+        resources: &Resources,
+        router: &Arc<PeerRouter>,
+        initial: &Arc<RuleSet>,
+    ) -> Arc<Self> {
+        resources.mounts.freshness.set(initial.effective().map(freshness_rule), UnixMillis(0));
         Arc::new(Self {
             active: ActiveRules::new(Arc::clone(initial)),
             mounts: Arc::clone(&resources.mounts),
+            router: Arc::clone(router),
             meta: Arc::clone(&resources.meta),
             pages: Arc::clone(&resources.pages),
             clock: resources.clock.clone(),
@@ -80,6 +91,15 @@ impl RuleEngine {
 
     /// Checks that a command may set `rule`.
     pub(crate) fn check_addition(&self, rule: Rule) -> Result<()> {
+        let mount = rule.path.mount().map(|it| self.mounts.get(it)).transpose()?;
+        let revalidates_always = mount.is_some_and(|it| it.record.freshness == Freshness::Always);
+        if revalidates_always && rule.freshness.is_some_and(|it| it != Freshness::Always) {
+            return Err(Error::invalid(format!(
+                "the mount of {} revalidates at each open, and no rule extends that; give the \
+                 mount another freshness, and set `always` in rules where it is needed",
+                rule.path
+            )));
+        }
         let mut rules = self.current().by_length.clone();
         if rules.extract_if(.., |it| it.path == rule.path).any(|it| it.is_configured()) {
             let remedy = "remove it there and run `larder reload`";
@@ -98,6 +118,7 @@ impl RuleEngine {
         pins: Option<(PinnedFiles, &[Path])>,
     ) -> Result<()> {
         let _guard = self.active.update_lock.lock();
+        let (is_clustered, is_reload) = (self.router.cluster().is_some(), pins.is_none());
         rules.extend(self.active.current().by_length.iter().filter(|rule| stays(rule)).cloned());
         let (pinned, changed) = pins.unwrap_or_else(|| (self.current().pinned.clone(), &[]));
         rules.extend(pinned.rules.iter().cloned());
@@ -105,8 +126,20 @@ impl RuleEngine {
         rules.sort_by_key(|it| (it.path.clone(), it.is_cluster_wide));
         rules.dedup_by(|one, other| one.path == other.path);
         let rules = RuleSet::new(rules)?.with_pins(pinned);
-        let previous = self.active.replace(&rules, || self.pages.set_classes(&rules.classes()))?;
-        self.active.extend_pending(changed.iter().filter_map(|it| it.to_string().parse().ok()));
+        let previous = self.active.replace(&rules, || self.pages.set_classes(rules.classes()))?;
+        // Peers have told this node of changes only for as long as the earlier rules required.
+        let unknown_until =
+            if is_clustered || is_reload { self.clock.steady() } else { UnixMillis(0) };
+        self.mounts.freshness.set(rules.effective().map(freshness_rule), unknown_until);
+        let moved = rules.pinned.directories.iter().filter(|it| {
+            previous
+                .pinned
+                .directories
+                .iter()
+                .any(|old| old.path == it.path && old.class != it.class)
+        });
+        let changed = changed.iter().chain(moved.map(|it| &it.path));
+        self.active.extend_pending(changed.filter_map(|it| it.to_string().parse().ok()));
         match previous.by_length == rules.by_length {
             true => self.spawn_reclassification(&[]),
             false => self.spawn_reclassification(&[&previous, &rules]),
@@ -125,23 +158,17 @@ impl RuleEngine {
     }
 
     pub(crate) fn rule_report(&self, rule: &Rule) -> RuleReport {
-        let usage = self.pages.class_usage();
-        let usage = usage.into_iter().find(|usage| usage.class == rule.class());
-        let usage = usage.unwrap_or_default();
-        let is_pin =
-            rule.path == RulePath::PINNED_TABLES && !self.current().pinned.directories.is_empty();
-        RuleReport {
-            path: if is_pin { "pinned".to_owned() } else { rule.path.to_string() },
-            is_cluster_wide: rule.is_cluster_wide,
-            cache: rule.cache,
-            pin_bytes: rule.pin.map(|pin| pin.0),
-            priority: rule.priority,
-            ttl_s: rule.ttl.map(|ttl| ttl.as_secs()),
-            quota_bytes: rule.quota.map(|quota| quota.0),
-            quota_files: rule.quota_files,
-            resident_bytes: usage.bytes,
-            resident_files: usage.files,
+        let (rules, mut report) = (self.current(), rule.report());
+        for usage in
+            self.pages.class_usage().iter().filter(|it| rules.counts_for(it.class, &rule.path))
+        {
+            report.resident_bytes += usage.bytes;
+            report.resident_files += usage.files;
         }
+        if rule.path == RulePath::PINNED_TABLES && !rules.pinned.directories.is_empty() {
+            "pinned".clone_into(&mut report.path);
+        }
+        report
     }
 
     /// Reclassifies the paths covered by `rules`, and any left over from earlier changes, on a
@@ -175,10 +202,23 @@ impl RuleEngine {
         }
     }
 
+    /// Pins the cached pages of a file again that a listing had lacked.
+    pub(crate) fn restore_pin(&self, mount: &Mount, path: &Path, status: &FileStatus) {
+        let rules = self.current();
+        if rules.pinned.names.is_empty() && rules.by_length.iter().all(|it| it.pin.is_none()) {
+            return;
+        }
+        let content = mount.content_id(&path.key, &status.version);
+        if self.pages.rule_of(content).is_some_and(|it| it.class == ContentClass::NONE)
+            && let CacheDecision::Cache(class) = rules.cache_decision(path, None)
+        {
+            self.pages.classify(content, class);
+        }
+    }
+
     fn apply_rules(&self, path: &Path, content: ContentId, rules: &RuleSet) -> Result<()> {
-        let is_charged = |it: &Rule| it.is_share() && self.pages.has_class(content, it.class());
-        match rules.cache_decision(path) {
-            CacheDecision::Cache(ContentClass::NONE) if rules.by_length.iter().any(is_charged) => {}
+        let share = self.pages.rule_of(content).and_then(|it| rules.share_in(it.class));
+        match rules.cache_decision(path, share) {
             CacheDecision::Cache(class) => self.pages.classify(content, class),
             CacheDecision::Bypass => drop(self.pages.remove(content)?),
         }
@@ -218,6 +258,16 @@ impl RuleEngine {
     /// Returns the counter of rule changes, for code that must not keep the page store alive.
     pub(crate) fn revision_handle(&self) -> RulesRevision {
         self.active.revision_handle()
+    }
+}
+
+fn freshness_rule(rule: &Rule) -> FreshnessRule {
+    FreshnessRule {
+        mount: rule.path.mount().cloned(),
+        name: rule.path.key().into(),
+        freshness: rule.freshness,
+        stale_if_error: rule.stale_if_error,
+        since: rule.freshness_since.unwrap_or(UnixMillis(0)),
     }
 }
 

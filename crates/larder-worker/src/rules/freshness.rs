@@ -22,7 +22,7 @@ impl RuleEngine {
     /// Decides whether a cached entry may be used without revalidation.
     pub(crate) fn verdict(&self, mount: &Mount, path: &Path, known: &MetadataEntry) -> Verdict {
         let subject = self.subject(mount, path, known.state != PathState::Absent);
-        mount.verdict(subject, known.trusted_at(), self.clock.steady())
+        mount.verdict((subject, path.key.name()), known.trusted_at(), self.clock.steady())
     }
 
     /// Returns for how much longer a file's or directory's metadata may be used at this `age`.
@@ -31,7 +31,9 @@ impl RuleEngine {
         let subject = if is_directory { Subject::Listing } else { self.subject(mount, path, true) };
         let now = self.clock.steady();
         let age = i64::try_from(age.as_millis()).ok();
-        mount.verdict(subject, age.map(|age| UnixMillis(now.0 - age)), now).lifetime
+        mount
+            .verdict((subject, path.key.name()), age.map(|age| UnixMillis(now.0 - age)), now)
+            .lifetime
     }
 
     fn subject(&self, mount: &Mount, path: &Path, exists: bool) -> Subject {
@@ -51,8 +53,8 @@ impl RuleEngine {
     /// Returns whether a file of this name is never written twice.
     pub(crate) fn is_write_once(&self, mount: &Mount, path: &Path) -> bool {
         let key = path.key.as_str();
-        mount.record.freshness != Freshness::Always
-            && has_uuid(key)
+        has_uuid(key)
+            && mount.freshness_of(key) != Freshness::Always
             && match self.table_format(mount, path) {
                 TableFormat::Auto => is_generated_name(key),
                 TableFormat::Iceberg | TableFormat::Delta => true,
@@ -89,6 +91,6 @@ impl RuleEngine {
         if mount.has_index() {
             return TableFormat::None;
         }
-        self.current().find_by_path(path).map(|rule| rule.table).unwrap_or_default()
+        self.current().find(path).and_then(|it| it.rule.table).unwrap_or_default()
     }
 }

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The pinned files, which share one class in the page store. Those of tables are a set, because a
-//! directory would also pin their dead files.
+//! The pinned files. Those of tables are a set, because a directory would also pin their dead files.
+//!
+//! All pins share the room for pins, and each directory has its own account in it. A directory may
+//! grow into unused room. Once there is none, the one that has grown most gives way.
 
 use std::{
     collections::HashSet,
@@ -8,7 +10,8 @@ use std::{
     sync::Arc,
 };
 
-use larder_core::Path;
+use larder_core::{FileId, Path};
+use larder_pages::{ClassRule, ContentClass, PinAccount};
 
 use super::rule::{Rule, RulePath};
 
@@ -19,7 +22,9 @@ pub(crate) struct PinnedFiles {
     pub(crate) rule: Rule,
     /// The paths of all pins.
     pub(crate) names: Vec<String>,
-    pub(crate) directories: Vec<Path>,
+    pub(crate) directories: Vec<PinnedDirectory>,
+    /// The size of the tables' files that this node owns.
+    pub(crate) table_bytes: u64,
     /// The rules that commands have set, also those that a configured rule overrides.
     pub(crate) rules: Vec<Rule>,
     /// Returns whether this node owns a piece of a file.
@@ -32,17 +37,76 @@ pub(crate) struct PinnedFiles {
     hashes: Arc<HashSet<u64>>,
 }
 
+/// A pinned directory, and its account on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PinnedDirectory {
+    pub(crate) path: Path,
+    /// The most that this node would hold of the files that were there when it was pinned.
+    pub(crate) entitled_bytes: u64,
+    pub(crate) class: ContentClass,
+}
+
+impl PinnedDirectory {
+    pub(crate) fn new(path: Path, entitled_bytes: u64) -> Self {
+        Self { path, entitled_bytes, class: RulePath::PINNED_TABLES.class() }
+    }
+}
+
 impl PinnedFiles {
     pub(crate) fn new<'a>(names: Vec<String>, files: impl Iterator<Item = &'a Path>) -> Self {
         let (rule, hasher) = (Rule::new(RulePath::PINNED_TABLES), RandomState::new());
         let hashes = Arc::new(files.map(|path| hasher.hash_one(path)).collect());
         let (directories, rules, owns) = (Vec::new(), Vec::new(), Arc::new(|_: &Path| true));
-        Self { rule, names, directories, rules, owns, capacity: 0, fraction: 1.0, hasher, hashes }
+        Self {
+            rule,
+            names,
+            directories,
+            table_bytes: 0,
+            rules,
+            owns,
+            capacity: 0,
+            fraction: 1.0,
+            hasher,
+            hashes,
+        }
     }
 
-    pub(super) fn contains(&self, path: &Path) -> bool {
-        (!self.hashes.is_empty() && self.hashes.contains(&self.hasher.hash_one(path)))
-            || (self.directories.iter().any(|it| it.covers(path)) && (self.owns)(path))
+    /// Returns the classes of all pins, which may hold `limit` bytes together. The first `room`
+    /// directories get one each. The rest share that of the tables, which can't grow.
+    pub(super) fn open_accounts(&mut self, limit: u64, room: usize) -> Vec<ClassRule> {
+        let id = self.rule.class();
+        let class_rule = |class, entitled_bytes| ClassRule {
+            class,
+            pin_bytes: limit,
+            pin_account: Some(PinAccount { id, entitled_bytes }),
+            ..ClassRule::default()
+        };
+        let (mut classes, mut shared_bytes) = (Vec::new(), self.table_bytes);
+        for directory in &mut self.directories {
+            if classes.len() < room {
+                directory.class = id.member(FileId::of_uri(&directory.path.to_string()).0 as u64);
+                classes.push(class_rule(directory.class, directory.entitled_bytes));
+            } else {
+                directory.class = id;
+                shared_bytes += directory.entitled_bytes;
+            }
+        }
+        classes.push(class_rule(id, shared_bytes));
+        classes
+    }
+
+    /// Returns the class of a file that is pinned on this node.
+    pub(super) fn class_of(&self, path: &Path) -> Option<ContentClass> {
+        if !self.hashes.is_empty() && self.hashes.contains(&self.hasher.hash_one(path)) {
+            return Some(self.rule.class());
+        }
+        self.directory_of(path).filter(|_| (self.owns)(path)).map(|it| it.class)
+    }
+
+    /// Returns the innermost pinned directory above a file.
+    pub(crate) fn directory_of(&self, path: &Path) -> Option<&PinnedDirectory> {
+        let above = self.directories.iter().filter(|it| it.path.covers(path));
+        above.max_by_key(|it| it.path.key.as_str().len())
     }
 }
 

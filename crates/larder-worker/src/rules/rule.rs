@@ -1,17 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Per-path cache rules. Only the rule with the longest matching path applies; nothing is inherited
-//! from shorter paths.
-//!
-//! The page store does not know paths. Instead, each rule has a *class* in the page store,
-//! identified by a hash of the rule's path. Every page is written together with its class.
+//! Per-path cache rules, as they are stated. A rule changes only the settings that it names;
+//! [`super::set`] works out what applies to a file.
 
-use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc, time::Duration};
+use std::{fmt, str::FromStr, time::Duration};
 
-use larder_core::{ByteSize, Error, FileId, Key, MountName, Path, Priority, Result};
-use larder_pages::{ClassRule, ContentClass};
-use larder_protocol::wire::dataset::RuleReport;
-
-use super::pins::PinnedFiles;
+use larder_core::{
+    ByteSize, Error, FileId, Freshness, Key, MountName, Path, Priority, Result, UnixMillis,
+};
+use larder_pages::ContentClass;
+use larder_protocol::wire::message::RuleReport;
 
 /// Maximum number of rules. The page store identifies a class by one byte, and the class of a
 /// removed rule stays in use until its files are reclassified.
@@ -61,7 +58,15 @@ impl RulePath {
         }
     }
 
-    fn covers(&self, path: &Path) -> bool {
+    /// Returns whether `other` is this path, or lies below it.
+    pub(crate) fn contains(&self, other: &Self) -> bool {
+        match &other.0 {
+            RuleScope::Below { mount, key } => self.covers(&Path::new(mount.clone(), key.clone())),
+            _ => self == other,
+        }
+    }
+
+    pub(crate) fn covers(&self, path: &Path) -> bool {
         let RuleScope::Below { mount, key } = &self.0 else { return self.0 == RuleScope::All };
         if *mount != path.mount {
             return false;
@@ -116,19 +121,20 @@ pub enum TableFormat {
     None,
 }
 
-/// The cache policy for the files that a path covers.
+/// The cache policy for the files that a path covers. A setting that is `None` is inherited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
     /// The files that the rule applies to.
     pub path: RulePath,
     /// Whether the files are cached at all.
-    pub cache: bool,
-    /// Whether a file may be loaded because others near it are read.
-    pub prefetch: bool,
+    pub cache: Option<bool>,
+    /// Whether a file may be loaded because others near it are read. Unless it is set, that
+    /// happens only where the store does not charge for retrieval.
+    pub prefetch: Option<bool>,
     /// Number of bytes of this rule's files that are protected from eviction.
     pub pin: Option<ByteSize>,
     /// Eviction priority relative to other files.
-    pub priority: Priority,
+    pub priority: Option<Priority>,
     /// How long a file is served from the cache after its first page was cached.
     pub ttl: Option<Duration>,
     /// Maximum cached size. Beyond it, files under this rule evict each other.
@@ -136,24 +142,36 @@ pub struct Rule {
     /// Maximum number of cached files. Beyond it, files under this rule evict each other.
     pub quota_files: Option<u64>,
     /// The format of the tables under the path.
-    pub table: TableFormat,
+    pub table: Option<TableFormat>,
+    /// How long a file's metadata is used before it is revalidated.
+    pub freshness: Option<Freshness>,
+    /// When a command has set `freshness`.
+    pub freshness_since: Option<UnixMillis>,
+    /// How much longer metadata may be used while the store is unreachable.
+    pub stale_if_error: Option<Duration>,
+    /// If not set, the other settings have their defaults, and no share applies.
+    pub inherits: bool,
     /// Whether the limits are for the whole cluster. A node then applies its fraction of them.
     pub is_cluster_wide: bool,
 }
 
 impl Rule {
-    /// Creates a rule with default settings.
+    /// Creates a rule that names no setting.
     pub fn new(path: RulePath) -> Self {
         Self {
             path,
-            cache: true,
-            prefetch: true,
+            cache: None,
+            prefetch: None,
             pin: None,
-            priority: Priority::default(),
+            priority: None,
             ttl: None,
             quota: None,
             quota_files: None,
-            table: TableFormat::Auto,
+            table: None,
+            freshness: None,
+            freshness_since: None,
+            stale_if_error: None,
+            inherits: true,
             is_cluster_wide: false,
         }
     }
@@ -161,27 +179,72 @@ impl Rule {
     /// Creates the rule for an access key's quota, or for its share of the cluster. The files of a
     /// share are evicted only after those without one.
     pub fn share((key, (bytes, is_cluster_wide)): (String, (u64, bool))) -> Self {
-        let priority = if is_cluster_wide { Priority::High } else { Priority::Normal };
+        let priority = is_cluster_wide.then_some(Priority::High);
         let (quota, path) = (Some(ByteSize(bytes)), RulePath::for_access_key(key));
         Self { quota, priority, is_cluster_wide, ..Self::new(path) }
     }
 
     /// Creates the rule that a command has set.
     pub(crate) fn for_cluster(stated: &RuleReport) -> Result<Self> {
-        let RuleReport { cache, priority, quota_files, .. } = *stated;
-        let (pin, quota) = (stated.pin_bytes.map(ByteSize), stated.quota_bytes.map(ByteSize));
-        let (ttl, defaults) =
-            (stated.ttl_s.map(Duration::from_secs), Self::new(stated.path.parse()?));
+        let RuleReport { quota_files, freshness, freshness_since, inherits, .. } = *stated;
+        let names_priority = stated.names_priority || stated.priority != Priority::Normal;
         Ok(Self {
-            cache,
-            pin,
-            priority,
-            ttl,
-            quota,
+            cache: (!stated.cache).then_some(false),
+            pin: stated.pin_bytes.map(ByteSize),
+            priority: names_priority.then_some(stated.priority),
+            ttl: stated.ttl_s.map(Duration::from_secs),
+            quota: stated.quota_bytes.map(ByteSize),
             quota_files,
+            freshness,
+            freshness_since,
+            stale_if_error: stated.stale_if_error_s.map(Duration::from_secs),
+            inherits,
             is_cluster_wide: true,
-            ..defaults
+            ..Self::new(stated.path.parse()?)
         })
+    }
+
+    /// Describes the settings that this rule names, without any usage.
+    pub(crate) fn report(&self) -> RuleReport {
+        RuleReport {
+            path: self.path.to_string(),
+            is_cluster_wide: self.is_cluster_wide,
+            cache: self.is_cached(),
+            pin_bytes: self.pin.map(|pin| pin.0),
+            priority: self.priority.unwrap_or_default(),
+            ttl_s: self.ttl.map(|ttl| ttl.as_secs()),
+            quota_bytes: self.quota.map(|quota| quota.0),
+            quota_files: self.quota_files,
+            freshness: self.freshness,
+            stale_if_error_s: self.stale_if_error.map(|it| it.as_secs()),
+            inherits: self.inherits,
+            names_priority: self.priority.is_some(),
+            freshness_since: self.freshness_since,
+            resident_bytes: 0,
+            resident_files: 0,
+        }
+    }
+
+    /// Returns a hash by which nodes compare their rules. For the settings of 0.4.0 it is the same
+    /// as in that release.
+    pub(crate) fn digest(&self) -> u64 {
+        let Self { path, pin, ttl, quota, quota_files, freshness, stale_if_error, .. } = self;
+        let (cache, prefetch) = (self.is_cached(), self.prefetch != Some(false));
+        let (priority, table) = (self.priority.unwrap_or_default(), self.table.unwrap_or_default());
+        let added = match (freshness, stale_if_error, self.inherits) {
+            (None, None, true) => String::new(),
+            added => format!("{added:?}"),
+        };
+        let text = format!(
+            "Rule {{ path: {path:?}, cache: {cache}, prefetch: {prefetch}, pin: {pin:?}, priority: \
+             {priority:?}, ttl: {ttl:?}, quota: {quota:?}, quota_files: {quota_files:?}, table: \
+             {table:?}, is_cluster_wide: false }}{added}"
+        );
+        FileId::of_uri(&text).0 as u64
+    }
+
+    pub(crate) fn is_cached(&self) -> bool {
+        self.cache != Some(false)
     }
 
     pub(crate) fn is_configured(&self) -> bool {
@@ -189,17 +252,50 @@ impl Rule {
     }
 
     pub(crate) fn is_share(&self) -> bool {
-        matches!(self.path.0, RuleScope::Share(_))
+        self.share_name().is_some()
+    }
+
+    pub(super) fn share_name(&self) -> Option<&str> {
+        if let RuleScope::Share(name) = &self.path.0 { Some(name) } else { None }
+    }
+
+    pub(crate) fn class(&self) -> ContentClass {
+        self.path.class()
+    }
+
+    pub(super) fn has_quota(&self) -> bool {
+        self.quota.is_some() || self.quota_files.is_some()
+    }
+
+    /// Returns whether the rule says how the page store treats its files.
+    pub(super) fn names_limits(&self) -> bool {
+        self.has_quota() || self.pin.is_some() || self.priority.is_some() || self.ttl.is_some()
+    }
+
+    /// Returns whether the rule continues those above it. One that names nothing is an exception
+    /// to them.
+    pub(super) fn continues_parents(&self) -> bool {
+        self.inherits && !self.names_nothing()
+    }
+
+    fn names_nothing(&self) -> bool {
+        let Self { inherits, is_cluster_wide, .. } = *self;
+        *self == Self { inherits, is_cluster_wide, ..Self::new(self.path.clone()) }
     }
 
     /// Validates this rule in isolation.
-    fn check(&self) -> Result<()> {
-        let Self { cache, is_cluster_wide, .. } = *self;
-        let has_settings = *self != Self { cache, is_cluster_wide, ..Self::new(self.path.clone()) };
+    pub(super) fn check(&self) -> Result<()> {
+        // A setting that only repeats its default does no harm.
+        let changes_pages = self.has_quota()
+            || self.pin.is_some()
+            || self.ttl.is_some()
+            || self.priority.is_some_and(|it| it != Priority::Normal)
+            || self.prefetch == Some(false)
+            || self.table.is_some_and(|it| it != TableFormat::Auto);
         let nothing = |what| format!("{what} of 0 caches nothing; use cache = false instead");
-        let problem = if !self.cache && has_settings {
+        let problem = if !self.is_cached() && changes_pages {
             "other settings have no effect with cache = false; remove them".to_owned()
-        } else if self.cache && !has_settings && self.path.mount().is_none() {
+        } else if self.names_nothing() && self.path.mount().is_none() {
             "the rule has no effect; remove it or add a setting".to_owned()
         } else if self.quota == Some(ByteSize(0)) {
             nothing("a quota")
@@ -217,205 +313,5 @@ impl Rule {
             return Ok(());
         };
         Err(Error::invalid(format!("rule {}: {problem}", self.path)))
-    }
-
-    pub(crate) fn class(&self) -> ContentClass {
-        self.path.class()
-    }
-
-    fn class_rule(&self, fraction: f64) -> ClassRule {
-        let own = |limit: u64| match self.is_cluster_wide {
-            true => ((limit as f64 * fraction) as u64).max(1),
-            false => limit,
-        };
-        ClassRule {
-            class: self.class(),
-            pin_bytes: self.pin.map_or(0, |pin| own(pin.0)),
-            priority: self.priority,
-            ttl: self.ttl,
-            quota_bytes: self.quota.map(|quota| own(quota.0)),
-            quota_files: self.quota_files.map(own),
-        }
-    }
-}
-
-/// Whether and how a file's pages are cached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CacheDecision {
-    /// Cache the pages in this class.
-    Cache(ContentClass),
-    /// Do not cache the pages.
-    Bypass,
-}
-
-/// A validated set of rules.
-#[derive(Debug, Default)]
-pub(crate) struct RuleSet {
-    /// Sorted by path length, longest first.
-    pub(crate) by_length: Vec<Rule>,
-    pub(crate) pinned: PinnedFiles,
-}
-
-impl RuleSet {
-    pub(crate) fn new(mut rules: Vec<Rule>) -> Result<Self> {
-        let count = rules.iter().filter(|rule| !rule.is_share()).count();
-        if count > RULES_MAX {
-            return Err(Error::invalid(format!(
-                "too many rules: {count} given, at most {RULES_MAX} allowed"
-            )));
-        }
-        let mut paths = BTreeSet::new();
-        for rule in &rules {
-            rule.check()?;
-            if !paths.insert(&rule.path) {
-                return Err(Error::invalid(format!("duplicate rule for {}", rule.path)));
-            }
-        }
-        let length = |rule: &Rule| (rule.path.mount().is_some(), rule.path.key().len());
-        rules.sort_by_key(|rule| std::cmp::Reverse(length(rule)));
-        Ok(Self { by_length: rules, pinned: PinnedFiles::default() })
-    }
-
-    pub(crate) fn with_pins(mut self, pinned: PinnedFiles) -> Arc<Self> {
-        self.pinned = pinned;
-        self.pinned.rule.pin = Some(ByteSize(self.pin_limit(self.pinned.capacity)));
-        Arc::new(self)
-    }
-
-    /// Returns the rule that applies to a file. A pin replaces any rule that caches it.
-    pub(crate) fn find(&self, path: &Path) -> Option<&Rule> {
-        let by_path = self.find_by_path(path);
-        let is_pinned = by_path.is_none_or(|rule| rule.cache) && self.pinned.contains(path);
-        if is_pinned { Some(&self.pinned.rule) } else { by_path }
-    }
-
-    pub(crate) fn find_by_path(&self, path: &Path) -> Option<&Rule> {
-        self.by_length.iter().find(|rule| rule.path.covers(path))
-    }
-
-    pub(crate) fn cache_decision(&self, path: &Path) -> CacheDecision {
-        match self.find(path) {
-            None => CacheDecision::Cache(ContentClass::NONE),
-            Some(rule) if rule.cache => CacheDecision::Cache(self.class_of(rule, path)),
-            Some(_) => CacheDecision::Bypass,
-        }
-    }
-
-    /// Returns the class of a file under `rule`. Replicas don't count against a cluster's limit.
-    pub(super) fn class_of(&self, rule: &Rule, path: &Path) -> ContentClass {
-        let is_exempt = rule.is_cluster_wide && rule.ttl.is_none() && !(self.pinned.owns)(path);
-        if is_exempt { ContentClass::NONE } else { rule.class() }
-    }
-
-    pub(crate) fn share_of(&self, key: &str) -> Option<&Rule> {
-        self.by_length.iter().find(|it| matches!(&it.path.0, RuleScope::Share(name) if name == key))
-    }
-
-    /// Returns how much of a cache may be pinned: three quarters, less what rules pin.
-    pub(crate) fn pin_limit(&self, capacity: u64) -> u64 {
-        let pins = self.by_length.iter().map(|it| it.class_rule(self.pinned.fraction).pin_bytes);
-        pins.fold(capacity / 4 * 3, u64::saturating_sub)
-    }
-
-    pub(crate) fn has_bypass(&self) -> bool {
-        self.by_length.iter().any(|rule| !rule.cache)
-    }
-
-    pub(crate) fn classes(&self) -> Vec<ClassRule> {
-        let cached = self.by_length.iter().filter(|rule| rule.cache);
-        cached.chain([&self.pinned.rule]).map(|it| it.class_rule(self.pinned.fraction)).collect()
-    }
-}
-
-/// Validates rules individually and as a set.
-/// Fails with `Invalid`, with a one-line message.
-pub fn check_rules(rules: &[Rule]) -> Result<()> {
-    RuleSet::new(rules.to_vec()).map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn rule(path: &str) -> Rule {
-        Rule::new(path.parse().unwrap())
-    }
-
-    fn pinned(path: &str) -> Rule {
-        Rule { pin: Some(ByteSize(1)), ..rule(path) }
-    }
-
-    fn found(rules: &RuleSet, path: &str) -> Option<String> {
-        rules.find(&path.parse().unwrap()).map(|rule| rule.path.to_string())
-    }
-
-    #[test]
-    fn longest_matching_path_wins() {
-        let paths = ["/lake/a", "/", "/lake/a/b/", "/lake", "/other/a//c"];
-        let rules = RuleSet::new(paths.map(pinned).to_vec()).unwrap();
-        for (path, expected) in [
-            ("/lake/a/b/c", "/lake/a/b"),
-            ("/lake/a/b", "/lake/a/b"),
-            ("/lake/a/b/", "/lake/a/b"),
-            ("/lake/a/bc", "/lake/a"),
-            ("/lake/a", "/lake/a"),
-            ("/lake/ab/x", "/lake"),
-            ("/lake/", "/lake"),
-            ("/lakes/a/b", "/"),
-            ("/other/a//c/d", "/other/a//c"),
-            ("/other/a/c/d", "/"),
-        ] {
-            assert_eq!(found(&rules, path).as_deref(), Some(expected), "{path}");
-        }
-        let some = RuleSet::new(vec![pinned("/lake/a")]).unwrap();
-        assert_eq!(found(&some, "/lake/b"), None);
-        assert_eq!(
-            some.cache_decision(&"/lake/b".parse().unwrap()),
-            CacheDecision::Cache(ContentClass::NONE)
-        );
-    }
-
-    #[test]
-    fn class_depends_only_on_the_path() {
-        let other = Rule { ttl: Some(Duration::from_secs(1)), ..rule("/lake/a/") };
-        assert_eq!(pinned("/lake/a").class(), other.class());
-        assert_ne!(pinned("/lake/b").class(), other.class());
-        let never = Rule { cache: false, ..rule("/lake/a/tmp") };
-        let rules = RuleSet::new(vec![other, never]).unwrap();
-        assert_eq!(rules.cache_decision(&"/lake/a/tmp/x".parse().unwrap()), CacheDecision::Bypass);
-        assert_eq!(rules.classes().len(), 2, "one rule, and the pinned tables");
-    }
-
-    #[test]
-    fn invalid_rules_give_one_line_errors() {
-        let quota = Some(ByteSize(0));
-        let short = Rule { pin: Some(ByteSize(2)), quota: Some(ByteSize(1)), ..rule("/lake/a") };
-        for (problem, expected) in [
-            (
-                vec![Rule { cache: false, ttl: Some(Duration::ZERO), ..rule("/lake") }],
-                "other settings have no effect",
-            ),
-            (vec![Rule { quota, ..rule("/lake") }], "cache = false"),
-            (vec![Rule { quota_files: Some(0), ..rule("/lake") }], "cache = false"),
-            (vec![Rule { ttl: Some(Duration::ZERO), ..rule("/lake") }], "cache = false"),
-            (vec![Rule { pin: quota, ..rule("/lake") }], "pins nothing"),
-            (vec![short], "rule /lake/a: pin of 2 B exceeds the quota of 1 B"),
-            (vec![rule("/")], "the rule has no effect"),
-            (vec![pinned("/lake/a"), pinned("/lake/a/")], "duplicate rule for /lake/a"),
-            ((0..101).map(|at| pinned(&format!("/lake/{at}"))).collect(), "at most 100"),
-        ] {
-            let error = RuleSet::new(problem).expect_err(expected);
-            assert!(
-                error.message().contains(expected) && !error.message().contains('\n'),
-                "{error}"
-            );
-        }
-        for (path, expected) in [("lake/a", "/MOUNT/DIRECTORY"), ("", "/MOUNT"), ("/La/x", "mount")]
-        {
-            let error = path.parse::<RulePath>().expect_err(path);
-            assert!(error.message().contains(expected), "{error}");
-        }
-        // A rule without settings exempts its subtree from a broader rule.
-        assert!(RuleSet::new(vec![pinned("/lake"), rule("/lake/plain")]).is_ok());
     }
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cache quotas for access keys. A *share* is a cache rule for an access key instead of a path. It
-//! applies to the files that the key brings into the cache, unless a path rule covers them.
+//! applies to the files that the key brings into the cache, unless a pin or a rule's quota does.
 //!
 //! Quotas are charged per file, not per request, because pages are also cached by read-ahead and on
 //! behalf of peers. A file stays charged to the key for as long as its pages keep arriving.
@@ -10,12 +10,18 @@ use std::time::Duration;
 use larder_core::Path;
 use larder_pages::ContentClass;
 
-use super::{
-    apply::RuleEngine,
-    rule::{CacheDecision, RulePath},
-};
+use super::{apply::RuleEngine, set::CacheDecision};
 
 const CHARGE_TTL: Duration = Duration::from_secs(10);
+
+/// The part of this node's cache in which a file competes for space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Room {
+    /// The quota that limits it, if any.
+    pub(crate) account: Option<ContentClass>,
+    pub(crate) bytes: u64,
+    pub(crate) files: u64,
+}
 
 impl RuleEngine {
     pub(crate) fn charge_to(&self, path: &Path, key: Option<&str>) {
@@ -32,27 +38,31 @@ impl RuleEngine {
         Some(key.to_string())
     }
 
-    /// Returns the quotas of bytes and of files that new pages of `path` count against.
-    pub(crate) fn quota_of(&self, path: &Path) -> (Option<u64>, Option<u64>) {
+    /// Returns the room for new pages of `path` in a cache of `capacity` bytes.
+    pub(crate) fn room_of(&self, path: &Path, capacity: u64) -> Room {
         let (rules, decision) = (self.current(), self.cache_decision(path));
-        let rule = rules.by_length.iter().find(|it| CacheDecision::Cache(it.class()) == decision);
-        rule.map_or((None, None), |rule| (rule.quota.map(|it| it.0), rule.quota_files))
+        let class = |class| rules.classes().iter().find(|it| it.class == class).copied();
+        let own = if let CacheDecision::Cache(it) = decision { class(it) } else { None };
+        let own = own.unwrap_or_default();
+        let others = self.pages.class_usage().into_iter().filter(|it| it.class != own.class);
+        let pinned: u64 =
+            others.map(|it| it.bytes.min(class(it.class).map_or(0, |it| it.pin_bytes))).sum();
+        Room {
+            account: own.quota_account,
+            bytes: own.quota_bytes.unwrap_or(u64::MAX).min(capacity.saturating_sub(pinned)),
+            files: own.quota_files.unwrap_or(u64::MAX),
+        }
     }
 
-    /// Returns whether a file may be loaded because others near it are read.
-    pub(crate) fn may_prefetch(&self, path: &Path) -> bool {
-        self.current().find_by_path(path).is_none_or(|rule| rule.cache && rule.prefetch)
+    /// Returns whether a file may be loaded because others near it are read, if a rule says so.
+    pub(crate) fn prefetch_setting(&self, path: &Path) -> Option<bool> {
+        let rules = self.current();
+        let rule = &rules.find(path)?.rule;
+        if rule.is_cached() { rule.prefetch } else { Some(false) }
     }
 
     /// Returns how new pages of `path` are cached, considering path rules and key quotas.
     pub(crate) fn cache_decision(&self, path: &Path) -> CacheDecision {
-        let rules = self.current();
-        match rules.cache_decision(path) {
-            CacheDecision::Cache(ContentClass::NONE) if let Some(key) = self.share_of(path) => {
-                let class = rules.share_of(&key).map(|it| rules.class_of(it, path));
-                CacheDecision::Cache(class.unwrap_or_else(|| RulePath::for_access_key(key).class()))
-            }
-            by_path => by_path,
-        }
+        self.current().cache_decision(path, self.share_of(path).as_deref())
     }
 }

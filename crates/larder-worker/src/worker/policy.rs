@@ -3,40 +3,53 @@
 
 use std::sync::Arc;
 
-use larder_core::{FileId, Path, Result};
+use larder_core::{Path, Result};
 use larder_protocol::wire::{
     dataset::RoomRequest,
     table::{CachePolicy, TableFile},
 };
 
-use crate::{Rule, Worker, rules::PinnedFiles};
+use crate::{
+    Rule, Worker,
+    rules::{PinnedDirectory, PinnedFiles},
+};
 
 impl Worker {
     /// Returns a hash of the rules in this node's configuration.
     pub fn rules_digest(&self) -> u64 {
         let rules = self.rules.current();
         let configured = rules.by_length.iter().filter(|it| it.is_configured());
-        configured.fold(0, |sum, it| sum ^ FileId::of_uri(&format!("{it:?}")).0 as u64)
+        configured.fold(0, |sum, it| sum ^ it.digest())
     }
 
     pub(super) fn apply_policy(&self, policy: CachePolicy) -> Result<()> {
-        let CachePolicy { tables, directories, rules, changed } = policy;
+        let CachePolicy { tables, directories, pinned_bytes, rules, changed } = policy;
         // Replicas are not pinned, so that the pins of all nodes add up.
         let is_owned = |TableFile { path, length }: &&TableFile| {
             self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
         };
         let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
         let names = tables.iter().map(|it| &it.0).chain(&directories).map(Path::to_string);
-        let mut pinned = PinnedFiles::new(names.collect(), files.map(|it| &it.path));
+        let files: Vec<_> = files.collect();
+        let mut pinned = PinnedFiles::new(names.collect(), files.iter().map(|it| &it.path));
+        pinned.table_bytes = files.iter().map(|it| it.length).sum();
         let (mounts, meta, router) = (self.mounts.clone(), self.meta.clone(), self.router.clone());
         pinned.owns = Arc::new(move |path| {
             let length =
                 meta.status(path).ok().flatten().and_then(|it| Some(it.state.status()?.length));
             mounts.get(&path.mount).is_ok_and(|it| router.owns(&it, &path.key, length.unwrap_or(0)))
         });
-        pinned.directories = directories;
         pinned.capacity = if pinned.names.is_empty() { 0 } else { self.serving_capacity() };
         pinned.fraction = self.serving_capacity() as f64 / self.cluster_capacity().0 as f64;
+        let account = |path: Path| {
+            let is_shared = self.mounts.get(&path.mount).is_ok_and(|it| it.record.is_shared);
+            let bytes = pinned_bytes.get(&path).copied().unwrap_or(0);
+            PinnedDirectory::new(
+                path,
+                own_part(bytes, if is_shared { pinned.fraction } else { 1.0 }),
+            )
+        };
+        pinned.directories = directories.into_iter().map(account).collect();
         pinned.rules = rules.iter().filter_map(|it| Rule::for_cluster(it).ok()).collect();
         self.rules.set_policy(pinned, &changed)
     }
@@ -57,13 +70,13 @@ impl Worker {
         let is_below = |it: &&Rule| {
             it.path.to_string().parse().is_ok_and(|it| path.covers(&it) && !it.covers(path))
         };
-        let (mut below, rule) = (rules.by_length.iter().filter(is_below), rules.find_by_path(path));
-        if below.clone().chain(rule).any(|it| !it.cache) {
+        let mut below = rules.by_length.iter().filter(is_below);
+        if rules.bypasses_cache(path) || below.clone().any(|it| !it.is_cached()) {
             return None;
         }
         let overlaps = |it: &String| it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
         let is_uniform = below.next().is_none() && !rules.pinned.names.iter().any(overlaps);
-        let rule = rule.or_else(|| rules.share_of(key?)).filter(|_| is_uniform);
+        let rule = rules.quota_rule(path, key).filter(|_| is_uniform);
         let quota = rule.and_then(|it| {
             let quota = it.quota?.0.saturating_mul(if it.is_cluster_wide { 1 } else { nodes });
             Some((quota, format!("the quota of {}", it.path)))
@@ -79,4 +92,10 @@ impl Worker {
             (sum.0 + it.capacity_bytes, sum.1 + 1)
         })
     }
+}
+
+/// Returns the most that a node with this `fraction` of the cache is likely to own of `bytes`.
+fn own_part(bytes: u64, fraction: f64) -> u64 {
+    let even = (bytes as f64 * fraction) as u64;
+    bytes.min(even + even / 4 + 2 * larder_protocol::wire::peer::PIECE_SIZE)
 }

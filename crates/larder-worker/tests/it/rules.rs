@@ -64,7 +64,7 @@ async fn eventually<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uncached_files_are_read_from_the_store() {
-    let never = Rule { cache: false, ..rule("/lake/tmp") };
+    let never = Rule { cache: Some(false), ..rule("/lake/tmp") };
     let fixture = new_fixture(vec![never]);
     fill(&fixture, &["kept", "tmp/a", "tmpfile"]).await;
     assert_eq!((read(&fixture, "kept").await, read(&fixture, "tmpfile").await), (0, 0));
@@ -116,7 +116,7 @@ async fn rule_changes_apply_to_cached_data() {
         assert_eq!(worker.set_rules(rules).unwrap_err().kind(), ErrorKind::Invalid);
         assert_eq!(explain(worker, "a/1").await.rule.unwrap().pin_bytes, Some(1 << 20));
     }
-    worker.set_rules(vec![Rule { cache: false, ..rule("/lake/a") }]).unwrap();
+    worker.set_rules(vec![Rule { cache: Some(false), ..rule("/lake/a") }]).unwrap();
     eventually("the excluded files are dropped", || async {
         explain(worker, "a/1").await.resident_pages
             + explain(worker, "a/b/333").await.resident_pages
@@ -131,11 +131,11 @@ async fn rule_changes_apply_to_cached_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rule_changes_apply_after_a_restart() {
-    let fixture = new_fixture(vec![Rule { priority: Priority::High, ..rule("/lake/a") }]);
+    let fixture = new_fixture(vec![Rule { priority: Some(Priority::High), ..rule("/lake/a") }]);
     fill(&fixture, &["a/1", "b/22", "c/333"]).await;
     assert_eq!(report(&fixture.worker, "/lake/a").await.resident_files, 1);
     fixture.worker.close().unwrap();
-    let rules = vec![rule("/lake/b"), Rule { cache: false, ..rule("/lake/c") }];
+    let rules = vec![rule("/lake/b"), Rule { cache: Some(false), ..rule("/lake/c") }];
     let options =
         FixtureOptions { rules, freshness: Freshness::Immutable, ..FixtureOptions::default() };
     let Ok(WorkerFixture { worker, store, directory, .. }) = Arc::try_unwrap(fixture) else {
@@ -214,7 +214,7 @@ async fn queued_pages_follow_a_rule_change() {
             tokio::spawn(async move { load(&fixture, &key).await })
         };
         eventually("the download has started", || async { fixture.store.bytes() > before }).await;
-        let never = Rule { cache: false, ..rule("/lake/a") };
+        let never = Rule { cache: Some(false), ..rule("/lake/a") };
         fixture.worker.set_rules(vec![never]).unwrap();
         loading.await.unwrap();
         eventually("no page of the file is cached", || async {

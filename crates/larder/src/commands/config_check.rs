@@ -13,6 +13,7 @@ use larder_s3::AccessKeys;
 
 use crate::{
     arguments::ArgSources,
+    config::PathRule,
     config::{Config, ConfigLayers, ConfigTable},
     credentials::add_file,
     effective::{EffectiveConfig, apply, check_ports},
@@ -20,6 +21,7 @@ use crate::{
     override_arguments::Overrides,
     up,
 };
+use larder_worker::{Rule, counts_against_shares, inherited_settings};
 
 /// A cache size below this is probably missing its unit.
 const CACHE_MIN: ByteSize = ByteSize(1 << 20);
@@ -63,7 +65,36 @@ pub(super) fn diagnose(
         let alone = Config::from_layers(&ConfigLayers::with_defaults().with(&[*table]));
         alone.map(|it| likely_mistakes(&it)).into_iter().flatten().map(|why| at(table.1, &why))
     });
-    ConfigDiagnostics { errors: mistakes, warnings: warnings.collect() }
+    let changes = Config::from_layers(&layers).map(|it| changed_meanings(&it)).unwrap_or_default();
+    ConfigDiagnostics { errors: mistakes, warnings: warnings.chain(changes).collect() }
+}
+
+/// Describes how each rule differs from what it meant up to 0.4.0, when rules inherited nothing. A
+/// rule that states `inherit` or a newer setting was written for this meaning.
+fn changed_meanings(config: &Config) -> Vec<String> {
+    let rules = up::rules::from_config(config);
+    let inherited = inherited_settings(&rules);
+    let describe = |rule: &Rule| {
+        let settings = inherited.iter().filter(|it| it.rule == rule.path);
+        let mut changes: Vec<_> =
+            settings.map(|it| format!("inherits {} from {}", it.setting, it.from)).collect();
+        if counts_against_shares(&rules, &rule.path) {
+            changes.push("leaves the shares of keys in force".to_owned());
+        }
+        (!changes.is_empty()).then(|| {
+            format!(
+                "rule {} now {}; add `inherit = false` for its meaning in 0.4.0, or `inherit = true` \
+                 to accept this",
+                rule.path,
+                changes.join(", and ")
+            )
+        })
+    };
+    let is_earlier = |it: &&PathRule| {
+        it.inherit.is_none() && it.freshness.is_none() && it.stale_if_error.is_none()
+    };
+    let earlier = rules.iter().zip(&config.rules).filter(|(_, stated)| is_earlier(stated));
+    earlier.filter_map(|(rule, _)| describe(rule)).collect()
 }
 
 /// Runs the checks that the server runs at startup and on reload. Missing or unreadable credentials

@@ -19,5 +19,7 @@ pub(crate) use changes::SettingChange;
 pub(crate) use file::resolve_paths;
 pub(crate) use layers::{ConfigLayers, ConfigSource, ConfigTable, EffectiveSetting};
 pub(crate) use reference::{reference, setting_docs};
-pub(crate) use settings::{Cache, Cluster, Config, Notifications, ScheduledLoad, ScheduledSync};
+pub(crate) use settings::{
+    Cache, Cluster, Config, Notifications, PathRule, ScheduledLoad, ScheduledSync,
+};
 pub(crate) use value::LogFormat;

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use larder_core::{ByteSize, Owners, Priority};
 use larder_fuse::Passthrough;
+use larder_mounts::FreshnessSetting;
 use larder_mounts::Mount;
 use larder_settings::{HumanDuration, Section, SettingType, Shape, settings};
 use larder_worker::TableFormat;
@@ -243,22 +244,24 @@ settings! {
 }
 
 settings! {
-    /// A caching rule for the files under a path (at most 100 rules). Only the rule with the
-    /// longest matching path applies; nothing is inherited from shorter paths.
+    /// A caching rule for the files under a path (at most 100 rules). It changes only the
+    /// settings that it names, and inherits the others from the rules above it. A rule that names
+    /// nothing restores the defaults.
     pub(crate) struct PathRule {
         /// File or directory tree that the rule applies to: `/`, `/MOUNT` or `/MOUNT/KEY`.
         path: Prefix,
         /// Whether to cache these files. If `false`, reads go to the store and cached data is
-        /// dropped. On the FUSE mount, the kernel still caches them.
-        cache: bool = true,
+        /// dropped. On the FUSE mount, the kernel still caches them. By default they are cached.
+        cache: Option<bool>,
         /// Whether to [load these files ahead](mount.md#the-first-epoch) of programs that read
-        /// others in the same tree.
-        prefetch: bool = true,
+        /// others in the same tree. By default that happens unless the store charges for retrieval.
+        prefetch: Option<bool>,
         /// Amount of data to protect from eviction on each node, unless the cache has to shrink.
         /// Data beyond this amount is evicted normally.
         pin: Option<ByteSize>,
         /// Eviction priority. Each cache directory evicts unpinned data of a lower priority first.
-        priority: Priority = "normal",
+        /// The default is `normal`.
+        priority: Option<Priority>,
         /// How long a file is served from the cache, counted from when its first page was cached.
         /// After that, the file is fetched again, unless the kernel still caches it for the FUSE
         /// mount.
@@ -270,8 +273,17 @@ settings! {
         quota_files: Option<u64>,
         /// How [the files of tables](tables.md#freshness) are recognized. `auto` knows the names
         /// that common writers generate. With `iceberg` or `delta`, every name with a UUID counts
-        /// as written once. With `none`, all files have the mount's freshness.
-        table: TableFormat = "auto",
+        /// as written once. With `none`, all files have the mount's freshness. The default is `auto`.
+        table: Option<TableFormat>,
+        /// The [freshness](concepts.md#freshness) of these files, in place of the mount's. Listings
+        /// and missing names are never cached for longer than on the mount.
+        freshness: Option<FreshnessSetting>,
+        /// How long the expired metadata of these files may still be used while the store is
+        /// unreachable, in place of the mount's setting.
+        stale_if_error: Option<HumanDuration>,
+        /// If `false`, the settings that this rule does not name have their defaults, and its files
+        /// count against no key's share. By default it inherits.
+        inherit: Option<bool>,
     }
 }
 

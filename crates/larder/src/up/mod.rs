@@ -32,7 +32,7 @@ mod probe;
 mod purge_targets;
 mod reload;
 mod restart;
-mod rules;
+pub(crate) mod rules;
 mod schedules;
 mod signals;
 mod takeover;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Converts `[[rules]]` tables into the worker's cache rules.
 
-use larder_core::{ByteSize, Error, Result};
+use larder_core::{ByteSize, Error, Freshness, Result};
 use larder_mounts::{Mount, MountSelector};
 use larder_worker::{Rule, check_rules};
 
@@ -9,7 +9,7 @@ use super::mounts::may_exist;
 use crate::config::{Cache, Config};
 
 /// Converts the configured rules into the worker's representation.
-pub(super) fn from_config(config: &Config) -> Vec<Rule> {
+pub(crate) fn from_config(config: &Config) -> Vec<Rule> {
     let rules = config.rules.iter().map(|rule| Rule {
         path: rule.path.0.clone(),
         cache: rule.cache,
@@ -21,6 +21,10 @@ pub(super) fn from_config(config: &Config) -> Vec<Rule> {
         quota: rule.quota,
         quota_files: rule.quota_files,
         table: rule.table,
+        freshness: rule.freshness.map(|it| it.0),
+        freshness_since: None,
+        stale_if_error: rule.stale_if_error.map(|it| it.0),
+        inherits: rule.inherit != Some(false),
     });
     rules.collect()
 }
@@ -36,6 +40,17 @@ pub(super) fn check(config: &Config) -> Result<()> {
             MountSelector::One(known) => known == name,
             MountSelector::AllBuckets => true,
         };
+        let revalidates_always =
+            |mount: &Mount| mount.freshness.is_some_and(|it| it.0 == Freshness::Always);
+        if rule.freshness.is_some_and(|it| it != Freshness::Always)
+            && config.mount.iter().any(|it| matches_name(it) && revalidates_always(it))
+        {
+            return Err(Error::invalid(format!(
+                "rule {}: its mount has freshness = \"always\", which no rule extends; give the \
+                 mount another freshness, and set \"always\" in rules where it is needed",
+                rule.path
+            )));
+        }
         if config.mount.iter().any(matches_name) || may_exist(config, name) {
             continue;
         }
