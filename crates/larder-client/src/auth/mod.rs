@@ -10,12 +10,14 @@
 mod admission;
 mod authorizer;
 mod delegated;
+mod read_permissions;
 mod transfer_guard;
 mod visibility;
 
 pub(crate) use admission::unauthorized;
 pub use authorizer::Authorizer;
 pub use delegated::DelegatedAuth;
+pub(crate) use read_permissions::KeyPermissions;
 pub(crate) use transfer_guard::{TransferGuard, TransferLimiter};
 pub use visibility::LookupGrant;
 pub use visibility::Visibility;

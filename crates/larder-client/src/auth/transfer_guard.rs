@@ -62,9 +62,9 @@ impl TransferLimiter {
         Some(TransferGuard { identity, context: caller.context(), action, is_delegated })
     }
 
-    /// Charges the file to the caller's cache quota.
+    /// Attributes the file to the caller's key, for its cache quota and for prefetching.
     pub(crate) fn charge(&self, guard: Option<&TransferGuard>, path: &Path) {
-        if let Some(key) = guard.and_then(TransferGuard::quota_key) {
+        if let Some(key) = guard.and_then(TransferGuard::key_name) {
             self.worker.charge(path.clone(), key);
         }
     }
@@ -93,9 +93,9 @@ impl TransferLimiter {
 }
 
 impl TransferGuard {
-    /// Returns the name of the caller's key, if that has a cache quota.
-    pub(crate) fn quota_key(&self) -> Option<&str> {
-        self.identity.limits().cache_bytes.map(|_| self.identity.name())
+    /// Returns the name of the caller's key.
+    pub(crate) fn key_name(&self) -> Option<&str> {
+        self.identity.key().map(|_| self.identity.name())
     }
 
     pub(crate) fn is_outdated(&self, rights: &AccessControl) -> bool {

@@ -23,7 +23,7 @@ use larder_protocol::{
 use larder_rights::AccessControl;
 
 use crate::{
-    auth::{Authorizer, DelegatedAuth, TransferLimiter, Visibility},
+    auth::{Authorizer, DelegatedAuth, KeyPermissions, TransferLimiter, Visibility},
     batch::{Announcer, BatchMemory},
     corrupt_parquet::CorruptParquetFiles,
     directory::DirectoryTree,
@@ -98,6 +98,8 @@ impl Filesystem {
             clock,
             metrics,
         };
+        let (rights, mounts) = (Arc::clone(&resources.rights), Arc::clone(&resources.mounts));
+        resources.worker.loads.set_read_permissions(Arc::new(KeyPermissions { rights, mounts }));
         let authorizer = Authorizer::new(&resources);
         let delegated = DelegatedAuth::new(&resources, &authorizer);
         let transfers = TransferLimiter::new(&resources, &authorizer);

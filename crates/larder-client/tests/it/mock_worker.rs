@@ -85,6 +85,7 @@ pub(crate) fn filesystem_at(worker: &Arc<MockWorker>, clock: Clock) -> Arc<Files
         is_shared: false,
         is_writable: false,
         stale_if_error: None,
+        is_requester_paid: false,
         prices: None,
     };
     Filesystem::new(FilesystemParts {

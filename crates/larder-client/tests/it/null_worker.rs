@@ -20,8 +20,8 @@ use larder_protocol::wire::{
     move_lock::{MoveGuard, MoveKind, Rename},
     prefetch::{PrefetchRequest, Prefetched},
     service::{
-        AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
-        Services, StoreService, WriteService,
+        AdminService, ChangeListener, FreshnessService, LoadService, MetadataService,
+        ReadPermissions, ReadService, Services, StoreService, WriteService,
     },
     table::CachePolicy,
     write::{
@@ -77,6 +77,7 @@ implement!(LoadService [] {
     async fn load(&self, _: LoadRequest) -> Result<LoadReply> { Ok(LoadReply::default()) }
     async fn prefetch(&self, _: PrefetchRequest) -> Result<Option<Prefetched>> { Ok(None) }
     fn is_unread(&self, _: Prefetched) -> bool { false }
+    fn set_read_permissions(&self, _: Arc<dyn ReadPermissions>) {}
     fn cached_bytes(&self, _: FileContent) -> u64 { 0 }
     fn cache_capacity(&self) -> u64 { 0 }
     fn charge(&self, _: Path, _: &str) {}

@@ -7,9 +7,11 @@
 mod pages;
 mod served;
 mod state;
+mod walks;
 
 pub(crate) use pages::{
     CachedListing, ListKey, ListingCache, ListingCoverage, ListingLookup, is_same_content,
 };
 pub(crate) use served::{PLAN_LIFETIME, ServedVersions};
 pub(crate) use state::ListingState;
+pub(crate) use walks::Walks;

@@ -1,25 +1,34 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Counts the first reads below each directory, and decides how much of its tree they justify
-//! loading. No I/O.
+//! Counts each reader's first reads below each directory, and decides how much of its tree they
+//! justify loading, and which part. No I/O.
 //!
 //! Nothing is loaded until 1/32 of a tree's files has been read. From there the allowance grows
 //! with the square of the further reads, and at most by 64 files for each. So the worst case is a
 //! reader that stops at 3/64 of a tree, and has paid for all of it: 22 times its own files.
+//!
+//! A reader that has not listed the tree, such as a web server, may want only a sample of it. It
+//! must read 1/16 first, and never pays for more than 8 times its own files.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use larder_core::{Key, Path};
+use larder_core::{Key, Path, path::directories};
 use tokio::sync::Notify;
 
+use super::sample::Sample;
+use crate::rules::Room;
+
 /// The reads after which a tree is examined.
-const READS_MIN: u64 = 16;
-/// A tree is loaded once its files divided by this have been read. The bytes that are loaded stay
-/// below this multiple of those that were read.
-const TREE_PER_READ: u64 = 32;
+pub(super) const READS_MIN: u64 = 16;
 /// The most files that one more read allows.
 const FILES_PER_READ_MAX: u64 = 64;
 /// The reads that allow one listing page, while a tree's size is unknown.
 const READS_PER_PAGE: u64 = 8;
+/// Loading pauses while fewer than a quarter of the expected hits occur, once this many were due.
+const EXPECTED_HITS_MIN: f64 = 16.0;
 /// A tree is forgotten after this long without a read.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of directories, and of those with a run.
@@ -28,6 +37,18 @@ const RUNS_MAX: usize = 1_024;
 /// Maximum number of directories that one read counts for.
 const DEPTH_MAX: usize = 16;
 
+/// How readily a reader is trusted to read a whole tree.
+#[derive(Debug, Clone, Copy)]
+struct Trust {
+    /// A tree is loaded once its files divided by this have been read.
+    tree_per_read: u64,
+    /// The files and the bytes that are loaded stay below this multiple of those that were read.
+    loaded_per_read: u64,
+}
+
+const AFTER_LISTING: Trust = Trust { tree_per_read: 32, loaded_per_read: 32 };
+const WITHOUT_LISTING: Trust = Trust { tree_per_read: 16, loaded_per_read: 7 };
+
 /// A number of files, and their bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, derive_more::AddAssign)]
 pub(super) struct Amount {
@@ -35,23 +56,53 @@ pub(super) struct Amount {
     pub(super) bytes: u64,
 }
 
+/// A directory or a file, as one reader uses it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct ReaderPath {
+    /// The name of its access key. The node's owner has none.
+    pub(super) reader: Option<Arc<str>>,
+    pub(super) path: Path,
+}
+
+/// A file that was read for the first time, and for the most part.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FirstRead {
+    pub(super) length: u64,
+    /// Whether the reader, or a program beside it, has listed the file.
+    pub(super) is_listed: bool,
+    pub(super) was_prefetched: bool,
+}
+
 /// The directories below which files were read recently.
 #[derive(Debug, Default)]
 pub(super) struct Trees {
-    by_root: HashMap<Path, Tree>,
+    by_root: HashMap<ReaderPath, Tree>,
     runs: usize,
+    /// The room that each tree takes once it is loaded.
+    reservations: HashMap<ReaderPath, (Room, Amount)>,
 }
 
-/// The reads below one directory.
+/// One reader's reads below one directory.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     pub(super) read: Amount,
+    listed_reads: u64,
     /// The reads in the subdirectory that has the most.
     busiest: u64,
-    /// The bytes that runs have loaded below the directory.
-    loaded: u64,
-    /// An estimate of the files that were read from the cache during the run.
-    pub(super) hits: u64,
+    /// The reads in all subdirectories, and the number of those that have had just one.
+    nested_reads: u64,
+    singletons: u64,
+    /// What runs have loaded below the directory.
+    loaded: Amount,
+    /// The reads that found their file loaded, and how many would have if all files were equally
+    /// likely.
+    hits: u64,
+    expected_hits: f64,
+    /// The number of files that the run has counted.
+    pub(super) files: u64,
+    /// The subdirectories that the run has left out. They may have runs of their own.
+    pub(super) left_out: HashSet<Box<str>>,
+    pub(super) sample: Sample,
     pub(super) last_read: Duration,
     pub(super) phase: Phase,
     /// Wakes the run after each read.
@@ -69,23 +120,30 @@ pub(super) enum Phase {
     TooLarge,
 }
 
+/// How many files of each directory a pass over a tree has seen, down to the current file.
+#[derive(Debug, Default)]
+pub(super) struct Positions(Vec<(Box<str>, u64)>);
+
 impl Trees {
     /// Counts a first read of `file`, and returns the trees whose run must start now.
-    pub(super) fn record_read(&mut self, file: &Path, read: Amount, now: Duration) -> Vec<Path> {
+    pub(super) fn record_read(
+        &mut self,
+        file: &ReaderPath,
+        read: FirstRead,
+        now: Duration,
+    ) -> Vec<ReaderPath> {
         self.make_room();
-        let (mut below, mut due) = (0, Vec::new());
-        for root in ancestors(file) {
+        let (mut below, mut due) = (None, Vec::new());
+        for root in file.ancestors() {
             let tree = self.by_root.entry(root.clone()).or_default();
             if tree.phase == Phase::Unstarted && now > tree.last_read + IDLE_TIME {
                 *tree = Tree::default();
             }
-            tree.read += read;
-            tree.busiest = tree.busiest.max(below);
-            (below, tree.last_read) = (tree.read.files, now);
-            tree.on_read.notify_waiters();
+            tree.count(&file.path.key, read, below, now);
+            below = Some(tree.read.files);
             match tree.phase {
                 Phase::Unstarted if tree.evidence() >= READS_MIN => due.push(root),
-                Phase::Loading => due.clear(),
+                _ if tree.serves(&file.path.key) => due.clear(),
                 _ => {}
             }
         }
@@ -97,8 +155,8 @@ impl Trees {
     }
 
     /// Counts `hits` next to `file`, which keep the trees above it from being forgotten.
-    pub(super) fn record_hits(&mut self, file: &Path, hits: u64, now: Duration) {
-        for root in ancestors(file) {
+    pub(super) fn record_hits(&mut self, file: &ReaderPath, hits: u64, now: Duration) {
+        for root in file.ancestors() {
             if let Some(tree) = self.by_root.get_mut(&root).filter(|it| it.phase == Phase::Loading)
             {
                 (tree.hits, tree.last_read) = (tree.hits + hits, now);
@@ -107,36 +165,99 @@ impl Trees {
         }
     }
 
-    /// Counts `bytes` as loaded below `root`, if the reads there and in all trees above it allow
-    /// them. Returns whether they do.
-    pub(super) fn take_bytes(&mut self, root: &Path, bytes: u64) -> bool {
-        let roots: Vec<_> = ancestors(root).chain([root.clone()]).collect();
-        let allows = |it: &Tree| it.loaded + bytes <= it.read.bytes.saturating_mul(TREE_PER_READ);
+    /// Counts a file of `bytes` as loaded below `root`, if the reads there and in all trees above
+    /// it allow that. Returns whether they do.
+    pub(super) fn take_file(&mut self, root: &ReaderPath, bytes: u64) -> bool {
+        let roots: Vec<_> = root.ancestors().chain([root.clone()]).collect();
+        let allows = |it: &Tree| {
+            let factor = it.trust().loaded_per_read;
+            it.loaded.files < it.read.files * factor
+                && it.loaded.bytes + bytes <= it.read.bytes.saturating_mul(factor)
+        };
         let is_allowed = roots.iter().filter_map(|it| self.get(it)).all(allows);
         for root in roots.into_iter().filter(|_| is_allowed) {
-            self.by_root.entry(root).and_modify(|it| it.loaded += bytes);
+            self.by_root.entry(root).and_modify(|it| it.loaded += Amount { files: 1, bytes });
         }
         is_allowed
     }
 
-    pub(super) fn get(&self, root: &Path) -> Option<&Tree> {
+    /// Returns the directory in which the reader is unlikely to read `file`, or `None` if it is
+    /// likely to. Call this for the files of `root` in key order, with the same `positions`.
+    pub(super) fn unlikely_directory<'a>(
+        &self,
+        root: &ReaderPath,
+        file: &'a Key,
+        positions: &mut Positions,
+    ) -> Option<&'a str> {
+        let top = self.get(root)?;
+        let mut nested: Vec<_> = directories(file.as_str())
+            .take_while(|it| it.len() > root.path.key.as_str().len())
+            .collect();
+        nested.reverse();
+        let counts = positions.advance(&nested);
+        let mut parent = top;
+        for (directory, position) in nested.iter().zip(counts) {
+            let tree = root.at(directory).and_then(|it| self.get(&it));
+            // At the rate of the whole tree, this many files would have had more reads by now.
+            let reads = tree.map_or(0, |it| it.read.files);
+            let is_neglected =
+                top.files > 0 && position * top.read.files > (2 * reads + 4) * top.files;
+            match tree {
+                _ if is_neglected => return Some(directory),
+                Some(tree) => parent = tree,
+                None => return (!parent.is_spreading()).then_some(directory),
+            }
+        }
+        let has_only_nested_reads = parent.nested_reads >= READS_MIN.max(parent.read.files);
+        has_only_nested_reads.then(|| directories(file.as_str()).next())?
+    }
+
+    /// Returns the outermost directory below `root` that contains `file` and has had no read.
+    pub(super) fn unread_directory<'a>(&self, root: &ReaderPath, file: &'a Key) -> Option<&'a str> {
+        let nested =
+            directories(file.as_str()).take_while(|it| it.len() > root.path.key.as_str().len());
+        nested.filter(|it| root.at(it).is_none_or(|it| self.get(&it).is_none())).last()
+    }
+
+    /// Reserves room for a tree, if there is enough beside the other trees that are being loaded.
+    pub(super) fn reserve(&mut self, root: &ReaderPath, room: Room, size: Amount) -> bool {
+        let overlaps = |other: &Path| other.covers(&root.path) || root.path.covers(other);
+        let mut total = size;
+        for (other, (their_room, reserved)) in &self.reservations {
+            if their_room.account == room.account && !overlaps(&other.path) {
+                total += *reserved;
+            }
+        }
+        let fits = total.fits(room);
+        if fits {
+            self.reservations.insert(root.clone(), (room, size));
+        }
+        fits
+    }
+
+    pub(super) fn get(&self, root: &ReaderPath) -> Option<&Tree> {
         self.by_root.get(root)
     }
 
-    pub(super) fn set_phase(&mut self, root: &Path, phase: Phase) {
+    pub(super) fn get_mut(&mut self, root: &ReaderPath) -> Option<&mut Tree> {
+        self.by_root.get_mut(root)
+    }
+
+    pub(super) fn set_phase(&mut self, root: &ReaderPath, phase: Phase) {
         self.by_root.entry(root.clone()).or_default().phase = phase;
     }
 
     /// Forgets a tree whose run has ended.
-    pub(super) fn end_run(&mut self, root: &Path) {
+    pub(super) fn end_run(&mut self, root: &ReaderPath) {
         self.by_root.remove(root);
+        self.reservations.remove(root);
         self.runs -= 1;
     }
 
-    /// Returns whether the readers of a tree mostly read others, which together exceed the cache.
-    pub(super) fn is_crowded_out(&self, root: &Path) -> bool {
+    /// Returns whether the reader of a tree mostly reads others, which together exceed the cache.
+    pub(super) fn is_crowded_out(&self, root: &ReaderPath) -> bool {
         let own = self.get(root).map_or(0, |it| it.read.files);
-        let mut above = ancestors(root).filter_map(|it| self.get(&it));
+        let mut above = root.ancestors().filter_map(|it| self.get(&it));
         above.any(|it| it.phase == Phase::TooLarge && it.evidence() > 2 * own)
     }
 
@@ -151,111 +272,107 @@ impl Trees {
 }
 
 impl Tree {
-    /// Returns whether to list one more page, after `pages` that have shown `files`.
-    pub(super) fn may_list(&self, pages: u64, files: u64) -> bool {
-        let reads = self.evidence();
-        files <= reads * TREE_PER_READ && pages < reads / READS_PER_PAGE
+    /// Counts a read. If it was in a subdirectory, that has now had `below` reads.
+    fn count(&mut self, key: &Key, read: FirstRead, below: Option<u64>, now: Duration) {
+        let (unread, loaded) = (
+            self.files.saturating_sub(self.read.files),
+            self.loaded.files.saturating_sub(self.hits),
+        );
+        if unread > 0 {
+            self.expected_hits += (loaded as f64 / unread as f64).min(1.0);
+        }
+        self.hits += u64::from(read.was_prefetched);
+        self.read += Amount { files: 1, bytes: read.length };
+        self.listed_reads += u64::from(read.is_listed);
+        if let Some(below) = below {
+            self.busiest = self.busiest.max(below);
+            self.nested_reads += 1;
+            self.singletons =
+                (self.singletons + u64::from(below == 1)).saturating_sub(u64::from(below == 2));
+        }
+        self.sample.push(key.clone(), read.length, self.phase != Phase::Unstarted);
+        self.last_read = now;
+        self.on_read.notify_waiters();
     }
 
-    /// Returns whether the reads justify loading `total` of a tree that has `files`.
-    pub(super) fn may_load(&self, files: u64, total: u64) -> bool {
-        let further = self.evidence().saturating_sub(READS_MIN.max(files / TREE_PER_READ));
-        total <= further * further.min(FILES_PER_READ_MAX)
+    /// Returns whether to list one more page, after `pages` that have shown `files` up to `last`.
+    pub(super) fn may_list(&self, pages: u64, files: u64, last: &str) -> bool {
+        let reads = self.evidence();
+        // The listing takes time, so it starts half way to the threshold.
+        self.sample.extrapolate(files, last) <= 2 * reads * self.trust().tree_per_read
+            && pages < reads / READS_PER_PAGE
+    }
+
+    /// Returns whether the reads justify loading `total` of the tree's files.
+    pub(super) fn may_load(&self, total: u64) -> bool {
+        let further =
+            self.evidence().saturating_sub(READS_MIN.max(self.files / self.trust().tree_per_read));
+        let is_useful = self.expected_hits < EXPECTED_HITS_MIN.max(4.0 * self.hits as f64);
+        is_useful && total <= further * further.min(FILES_PER_READ_MAX)
+    }
+
+    pub(super) fn is_listed(&self) -> bool {
+        2 * self.listed_reads > self.read.files
     }
 
     /// Returns the reads that speak for the whole tree. Those of one subdirectory say nothing about
     /// its siblings.
-    fn evidence(&self) -> u64 {
+    pub(super) fn evidence(&self) -> u64 {
         self.read.files.saturating_sub(self.busiest)
     }
+
+    fn trust(&self) -> Trust {
+        if self.is_listed() { AFTER_LISTING } else { WITHOUT_LISTING }
+    }
+
+    /// Returns whether reads still reach new subdirectories often. The share of those that have had
+    /// just one read estimates that (Good and Turing).
+    fn is_spreading(&self) -> bool {
+        self.singletons > 0 && 4 * self.singletons >= self.nested_reads
+    }
+
+    /// Returns whether this tree's run takes care of `file`, so that none below it is needed.
+    fn serves(&self, file: &Key) -> bool {
+        match self.phase {
+            Phase::Unstarted => false,
+            _ if self.sample.is_ordered() => true,
+            Phase::Loading => !directories(file.as_str()).any(|it| self.left_out.contains(it)),
+            Phase::Surveying | Phase::TooLarge => false,
+        }
+    }
 }
 
-/// Returns the directories above a file or directory, the nearest first.
-pub(super) fn ancestors(path: &Path) -> impl Iterator<Item = Path> {
-    let key = path.key.as_str();
-    let ends = key.rmatch_indices('/').map(|(slash, _)| slash + 1).chain([0]);
-    let keys = ends.filter(|end| *end < key.len()).filter_map(|end| Key::new(&key[..end]).ok());
-    keys.map(|key| Path::new(path.mount.clone(), key)).take(DEPTH_MAX)
+impl Amount {
+    /// Returns whether this much leaves a quarter of the room to others.
+    pub(super) fn fits(self, room: Room) -> bool {
+        self.files <= room.files && self.bytes <= room.bytes / 4 * 3
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
-    use larder_core::Random;
-
-    use super::*;
-
-    /// Returns the files of `/lake/data/`, in directories of `width` files.
-    fn tree(files: usize, width: usize) -> Vec<Path> {
-        let path = |at| format!("/lake/data/{:05}/{at:06}", at / width).parse().expect("a path");
-        (0..files).map(path).collect()
+impl ReaderPath {
+    /// Returns the directories above a file or directory, the nearest first.
+    pub(super) fn ancestors(&self) -> impl Iterator<Item = Self> {
+        let key = self.path.key.as_str();
+        directories(key)
+            .filter(|it| it.len() < key.len())
+            .filter_map(|it| self.at(it))
+            .take(DEPTH_MAX)
     }
 
-    fn shuffled(files: &[Path], seed: u64) -> Vec<Path> {
-        let (random, mut order) = (Random::seeded(seed), files.to_vec());
-        order.sort_by_cached_key(|_| random.next());
-        order
+    /// Returns another key of the same mount, for the same reader.
+    fn at(&self, key: &str) -> Option<Self> {
+        let path = Path::new(self.path.mount.clone(), Key::new(key).ok()?);
+        Some(Self { reader: self.reader.clone(), path })
     }
+}
 
-    /// Replays a trace with a loader that takes no time. Returns the number of fetched files after
-    /// each read, and the misses.
-    fn replay(files: &[Path], trace: &[Path]) -> (Vec<usize>, usize) {
-        let (mut trees, mut cached, mut runs) =
-            (Trees::default(), BTreeSet::new(), BTreeMap::new());
-        let (mut fetched, mut misses) = (Vec::new(), 0);
-        let one = Amount { files: 1, bytes: 4096 };
-        for file in trace {
-            misses += usize::from(cached.insert(file));
-            for root in trees.record_read(file, one, Duration::ZERO) {
-                assert!(!root.key.is_root(), "all reads are in one of its directories");
-                let rest = &files[files.partition_point(|it| *it < root)..];
-                let count =
-                    rest.partition_point(|it| it.key.as_str().starts_with(root.key.as_str()));
-                runs.insert(root, (count as u64, rest[..count].iter(), 0));
-            }
-            for root in ancestors(file) {
-                while let Some((count, rest, loaded)) = runs.get_mut(&root)
-                    && trees.by_root[&root].may_load(*count, *loaded + 1)
-                    && let Some(next) = rest.next()
-                {
-                    *loaded += u64::from(cached.insert(next));
-                }
-            }
-            fetched.push(cached.len());
-        }
-        (fetched, misses)
-    }
-
-    #[test]
-    fn no_reader_pays_for_more_than_22_times_its_files() {
-        for (count, width) in [(100, 100), (3_000, 7), (20_000, 1_000), (20_000, 20_000)] {
-            let files = tree(count, width);
-            let every_30th = files.iter().step_by(30).cloned().collect();
-            for trace in [shuffled(&files, 1), files.clone(), every_30th] {
-                let (fetched, _) = replay(&files, &trace[..trace.len().min(2_500)]);
-                assert!(fetched.iter().zip(1..).all(|(files, reads)| *files <= 22 * reads));
-            }
-        }
-    }
-
-    #[test]
-    fn nested_trees_share_the_bytes_that_a_read_allows() {
-        let (mut trees, file) = (Trees::default(), &tree(1, 1)[0]);
-        trees.record_read(file, Amount { files: 1, bytes: 10 }, Duration::ZERO);
-        let roots: Vec<_> = ancestors(file).collect();
-        let taken =
-            [(0, 100), (1, 221), (1, 220), (0, 1)].map(|it| trees.take_bytes(&roots[it.0], it.1));
-        assert_eq!(taken, [true, false, true, false]);
-    }
-
-    #[test]
-    fn a_shuffled_epoch_misses_a_twentieth_and_a_sample_loads_little() {
-        for (seed, width) in (0..).zip([10, 300, 1_000, 20_000]) {
-            let files = tree(20_000, width);
-            let (fetched, misses) = replay(&files, &shuffled(&files, seed)[..2_000]);
-            assert!(fetched[499] <= 2 * 500, "{} for 500 files", fetched[499]);
-            assert!(fetched.last() == Some(&20_000) && misses <= 1_000, "{misses} misses");
-        }
+impl Positions {
+    /// Counts a file in these directories, the outermost first, and returns their counts.
+    fn advance(&mut self, nested: &[&str]) -> impl Iterator<Item = u64> {
+        let same = self.0.iter().zip(nested).take_while(|(known, it)| *known.0 == ***it).count();
+        self.0.truncate(same);
+        self.0.extend(nested[same..].iter().map(|it| (Box::from(*it), 0)));
+        self.0.iter_mut().for_each(|it| it.1 += 1);
+        self.0.iter().map(|it| it.1)
     }
 }

@@ -1,17 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Notices that programs are working through a tree of small files, in any order, and loads the
-//! rest of it while they run.
+//! Notices that a reader is working through a tree, and loads the files that it is likely to read.
 //!
 //! Every first read of a file reaches its owner, whichever node and front end it comes from. So
 //! each node sees a fair sample of all readers, and decides about the files that it owns. That
 //! takes no message, and no file is loaded twice.
 //!
-//! `evidence` counts the reads and says how much they justify. `prefetcher` starts a `run` for each
-//! tree that has enough of them, which goes through the pages of a `walk`.
+//! | module | responsibility |
+//! |---|---|
+//! | `prefetcher` | decides which reads count, and starts a `run` for each tree with enough of them |
+//! | `evidence` | counts the reads of each reader, and says how much they justify |
+//! | `sample` | the order and the kinds of the latest files that were read |
+//! | `run` | waits for evidence, and loads files within its bounds |
+//! | `epoch` | for a reader in random order: counts the tree, and bets on all of it |
+//! | `stride` | for a reader in key order: loads just its next files |
+//! | `walk` | lists a tree |
 
+mod epoch;
 mod evidence;
 mod prefetcher;
 mod run;
+mod sample;
+mod stride;
+#[cfg(test)]
+mod tests;
 mod walk;
 
 pub(crate) use prefetcher::TreePrefetcher;

@@ -1,0 +1,228 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Serves a reader that goes through a tree in no order: counts the files that it is likely to
+//! read, and loads them if the cache can keep them all.
+//!
+//! The survey lists the tree once, which caches its metadata. Loading then goes through that cache,
+//! and does so again whenever more reads may have made more files likely.
+
+use std::collections::HashSet;
+
+use larder_core::{ContentId, FileContent, Key, Path, path::directories};
+use larder_protocol::wire::message::{ListPage, ListRequest, ListStart};
+use tokio::task::yield_now;
+
+use super::{
+    evidence::{Amount, Phase, Positions, Tree},
+    prefetcher::loaded_part,
+    run::{Loads, TreeRun, Wanted},
+    sample::FileKinds,
+};
+
+/// The unit in which a file takes space in the cache.
+const BLOCK: u64 = 4 << 10;
+/// How many cached entries are read at once.
+const BATCH_FILES: usize = 256;
+/// A directory with this many files is also listed, if the reader lists directories.
+const LISTED_FILES_MIN: u32 = 4;
+/// A tree with more files that are charged for their retrieval is not loaded.
+const CHARGED_MAX: usize = 65_536;
+/// Maximum number of subdirectories that are remembered as left out.
+const LEFT_OUT_MAX: usize = 4_096;
+
+/// What the listing of a tree has shown.
+#[derive(Debug, Default)]
+struct Survey {
+    /// The files that this node would load.
+    likely: Amount,
+    /// The number of all files that it could load.
+    own_files: u64,
+    charged: HashSet<ContentId>,
+    /// The subdirectories that were not listed to their end.
+    skipped: Vec<Box<str>>,
+}
+
+/// One pass over the cached metadata of a tree.
+#[derive(Debug, Default)]
+struct Pass {
+    positions: Positions,
+    /// The directory of the last loaded file, and how many were loaded in it.
+    neighbours: (Box<str>, u32),
+    has_left_out: bool,
+}
+
+impl TreeRun {
+    pub(super) async fn load_epoch(&self) -> Option<()> {
+        self.wait_for(|it| self.may_bet() && is_shuffled(it)).await?;
+        let survey = self.survey().await?;
+        self.with_tree(|it| it.files = survey.likely.files)?;
+        self.wait_for(|it| it.may_load(1) && is_shuffled(it)).await?;
+        if !self.shared.trees.lock().reserve(&self.root, self.room, survey.likely) {
+            return self.with_tree(|it| it.phase = Phase::TooLarge);
+        }
+        let (root, Amount { files, bytes }) = (&self.root.path, survey.likely);
+        tracing::debug!(%root, files, bytes, "prefetching a tree");
+        self.with_tree(|it| it.phase = Phase::Loading)?;
+        let (_loading, mut loads) = (self.announce_loads(), Loads::default());
+        self.load_in_passes(&survey, &mut loads).await;
+        loads.finish().await;
+        self.wait_for(|_| false).await
+    }
+
+    /// Counts the tree's files, unless the cache can't keep them.
+    async fn survey(&self) -> Option<Survey> {
+        let (mut walk, mut survey) = (self.walk(), Survey::default());
+        let (mut pages, mut last) = (0, String::new());
+        while survey.likely.fits(self.room) && survey.charged.len() <= CHARGED_MAX {
+            if walk.needs_request() {
+                self.wait_for(|it| it.may_list(pages, survey.own_files, &last) && is_shuffled(it))
+                    .await?;
+                pages += 1;
+            }
+            let Some(page) = walk.next(&self.shared.lister).await.ok()? else {
+                return Some(survey);
+            };
+            page.last().unwrap_or_default().clone_into(&mut last);
+            match self.unread_directory_of(&page).filter(|_| walk.needs_request()) {
+                Some(directory) => {
+                    walk.skip_to(format!("{directory}{}", char::MAX));
+                    survey.skipped.push(directory.into());
+                }
+                None => self.count_files(&page, &mut survey)?,
+            }
+            yield_now().await;
+        }
+        self.with_tree(|it| it.phase = Phase::TooLarge);
+        None
+    }
+
+    /// Returns a subdirectory that fills a whole page and has had no read.
+    fn unread_directory_of<'a>(&self, page: &'a ListPage) -> Option<&'a str> {
+        let directory =
+            self.shared.trees.lock().unread_directory(&self.root, &page.entries.last()?.key)?;
+        page.first()?.starts_with(directory).then_some(directory)
+    }
+
+    fn count_files(&self, page: &ListPage, survey: &mut Survey) -> Option<()> {
+        let (kinds, mut positions) =
+            (self.with_tree(|it| it.sample.kinds())?, Positions::default());
+        for entry in &page.entries {
+            let (path, length) = (self.path_of(&entry.key), loaded_part(entry.status.length).end);
+            if !self.is_own(&path, length) {
+                continue;
+            }
+            survey.own_files += 1;
+            if self.is_charged(entry) {
+                survey.charged.insert(self.mount.content(&entry.key, &entry.status).id);
+            } else if kinds.includes(&entry.key, length)
+                && self
+                    .shared
+                    .trees
+                    .lock()
+                    .unlikely_directory(&self.root, &entry.key, &mut positions)
+                    .is_none()
+            {
+                survey.likely += Amount { files: 1, bytes: length.next_multiple_of(BLOCK) };
+            }
+        }
+        Some(())
+    }
+
+    async fn load_in_passes(&self, survey: &Survey, loads: &mut Loads) -> Option<()> {
+        let root = ListRequest::for_directory(&self.root.path, ListStart::Beginning);
+        let lists = self.with_tree(|it| it.is_listed())?
+            && self.walk().needs_request()
+            && self.shared.lister.fresh_page(&self.mount, root).is_some();
+        let mut started = Amount::default();
+        loop {
+            let evidence = self.with_tree(|tree| {
+                tree.left_out = survey.skipped.iter().cloned().collect();
+                tree.evidence()
+            })?;
+            let (mut pass, mut after) = (Pass::default(), None);
+            while let Some(files) = self.cached_files(&mut after) {
+                let kinds = self.with_tree(|it| it.sample.kinds())?;
+                for (path, content) in files {
+                    if !self.is_wanted((&path, content), (survey, &kinds), &mut pass) {
+                        continue;
+                    }
+                    let directory = pass.directory_to_list(&path).filter(|_| lists);
+                    let bytes = loaded_part(content.length).end.next_multiple_of(BLOCK);
+                    started += Amount { files: 1 + u64::from(directory.is_some()), bytes };
+                    // Files that have become likely since the survey must fit too.
+                    Amount { files: 0, ..started }.fits(self.room).then_some(())?;
+                    self.wait_for(|it| it.may_load(started.files) && is_shuffled(it)).await?;
+                    self.start_load(Wanted { path, content, is_for_later: true, directory }, loads)
+                        .await?;
+                }
+                yield_now().await;
+                self.wait_for(|_| true).await?;
+            }
+            pass.has_left_out.then_some(())?;
+            self.wait_for(|it| it.evidence() > evidence + evidence / 8).await?;
+        }
+    }
+
+    /// Returns the next files that the metadata cache has of the tree, or `None` after the last.
+    fn cached_files(&self, after: &mut Option<Key>) -> Option<Vec<(Path, FileContent)>> {
+        let Path { mount, key } = &self.root.path;
+        let found =
+            self.shared.meta.statuses(mount, key.as_str(), after.as_ref(), BATCH_FILES).ok()?;
+        *after = Some(found.last()?.0.clone());
+        let files =
+            found.iter().filter(|(_, known)| !known.is_expired()).filter_map(|(key, known)| {
+                Some((self.path_of(key), self.mount.content(key, known.state.status()?)))
+            });
+        Some(files.collect())
+    }
+
+    /// Returns whether to load a file now, and notes what is left out for now.
+    fn is_wanted(
+        &self,
+        (path, content): (&Path, FileContent),
+        (survey, kinds): (&Survey, &FileKinds),
+        pass: &mut Pass,
+    ) -> bool {
+        if !self.is_own(path, content.length)
+            || survey.charged.contains(&content.id)
+            || survey.skipped.iter().any(|it| path.key.as_str().starts_with(&**it))
+        {
+            return false;
+        }
+        if !kinds.includes(&path.key, loaded_part(content.length).end) {
+            pass.has_left_out = true;
+            return false;
+        }
+        let unlikely =
+            self.shared.trees.lock().unlikely_directory(&self.root, &path.key, &mut pass.positions);
+        if self.shared.has(content) {
+            return false;
+        }
+        let Some(directory) = unlikely else { return true };
+        pass.has_left_out = true;
+        self.with_tree(|tree| {
+            if tree.left_out.len() < LEFT_OUT_MAX
+                && directory.len() > self.root.path.key.as_str().len()
+            {
+                tree.left_out.insert(directory.into());
+            }
+        });
+        false
+    }
+}
+
+impl Pass {
+    /// Counts a file that is loaded, and returns its directory once that has enough of them.
+    fn directory_to_list(&mut self, file: &Path) -> Option<Path> {
+        let directory = directories(file.key.as_str()).next()?;
+        if *self.neighbours.0 != *directory {
+            self.neighbours = (directory.into(), 0);
+        }
+        self.neighbours.1 += 1;
+        let key = Key::new(directory).ok().filter(|_| self.neighbours.1 == LISTED_FILES_MIN)?;
+        Some(Path::new(file.mount.clone(), key))
+    }
+}
+
+fn is_shuffled(tree: &Tree) -> bool {
+    !tree.sample.is_ordered()
+}
