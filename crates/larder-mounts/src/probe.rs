@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use larder_core::{Clock, Error, ErrorKind, MountName, StoreKind};
+use larder_core::{Clock, Error, ErrorKind, Key, MountName, StoreKind};
 use larder_ufs::{ListRequest, ListStart, environment::Environment, mount::list_buckets};
 use larder_worker::OpenedMount;
 use tokio::time::timeout;
@@ -13,6 +13,8 @@ use crate::{Mount, stores::s3_config};
 
 /// The start of the reason for a test write that the store did not permit.
 pub const WRITE_DENIED: &str = "the store denied a test write or delete";
+/// A file that no store is expected to have.
+const ABSENT_KEY: &str = ".larder-read-probe";
 /// Timeout of one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a store has to answer when a change is tested.
@@ -60,6 +62,14 @@ pub async fn probe_store(store: &OpenedMount) -> ProbeResult {
     probe_within(store, PROBE_TIMEOUT).await
 }
 
+/// Returns whether the store accepts the credentials for a read. Some stores answer a wrong secret
+/// and a missing permission alike, but only valid credentials learn that a file is absent.
+async fn accepts_reads(store: &OpenedMount, wait: Duration) -> bool {
+    let key = Key::new(ABSENT_KEY).expect("the key is valid");
+    let reply = timeout(wait, store.storage.foreground().stat(&key)).await;
+    reply.is_ok_and(|it| it.err().is_none_or(|error| error.kind() == ErrorKind::NotFound))
+}
+
 /// Probes one store, which has `wait` to respond.
 pub(crate) async fn probe_within(store: &OpenedMount, wait: Duration) -> ProbeResult {
     let request =
@@ -76,6 +86,9 @@ pub(crate) async fn probe_within(store: &OpenedMount, wait: Duration) -> ProbeRe
             }
             // The credentials may be limited to a prefix below the mount's root.
             ErrorKind::Denied if error.is_by_store_policy() => ProbeResult::Unavailable(error),
+            ErrorKind::Denied if accepts_reads(store, wait).await => {
+                ProbeResult::Unavailable(error.by_store_policy())
+            }
             ErrorKind::NotFound
             | ErrorKind::Denied
             | ErrorKind::Invalid

@@ -200,6 +200,7 @@ pub(crate) fn open_store(
         is_writable: mount.writable,
         store_decides,
         stale_if_error: mount.stale_if_error.map(|limit| limit.0),
+        is_requester_paid: mount.requester_pays,
         prices: prices(mount),
     };
     let storage = open(&store, name, seams.clone()).map_err(wrong)?;
