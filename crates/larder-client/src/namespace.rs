@@ -81,6 +81,10 @@ impl Namespace {
             action::LIST,
             Box::pin(authorized).await,
         )?;
+        // Jobs list with `now`, and prefetch for themselves.
+        if !request.now && request.max > 1 {
+            self.worker.record_listing(&request);
+        }
         access.record_result(self.filtered_page(caller, request).await)
     }
 

@@ -38,13 +38,14 @@ impl Foundation {
     ) -> Self {
         let metadata = MetadataCache::new(resources);
         let router = PeerRouter::new(resources);
-        let rules = RuleEngine::new(resources, initial_rules);
+        let rules = RuleEngine::new(resources, &router, initial_rules);
         let sinks = PageSinks::new(resources, &rules);
         let copies = Copies::new(resources, &rules, &sinks);
         let replaced = ReplacedVersions::new(resources, &metadata, &copies);
         let inheritance = PageInheritance::new(resources, &metadata, &router);
         let interests = Interests::new(resources, listing, &router);
-        let invalidator = Invalidator::new(resources, listing, &metadata, &replaced, &interests);
+        let invalidator =
+            Invalidator::new(resources, listing, (&metadata, &rules), &replaced, &interests);
         Self {
             metadata,
             router,

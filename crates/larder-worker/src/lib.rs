@@ -10,17 +10,19 @@
 //! |---|---|
 //! | `worker` | construction and dispatch |
 //! | `report`, `trees` | status reports; loads the trees that programs are reading |
+//! | `revalidation` | keeps the metadata of files that are being read fresh, by listings |
 //! | `resident` | load, free, purge, cache directories |
 //! | `write`, `status` | changes and their publication; stat requests |
 //! | `read`, `listing` | read requests; list requests |
 //! | `open` | resolves the current version of a file |
 //! | `miss` | fetches uncached data from peers or the store |
-//! | `foundation` | creates the components of the next six rows |
+//! | `foundation` | creates the components of the next seven rows |
 //! | `invalidation` | keeps metadata, listings and pages consistent |
 //! | `interest` | who must be told of a change |
 //! | `replaced` | disposes of superseded versions |
 //! | `reuse` | caches a version from bytes that this node already has |
-//! | `peers`, `rules` | owners of pieces; per-path cache policies |
+//! | `rules` | per-path cache policies |
+//! | `peers` | owners of pieces |
 //! | `metadata`, `listing_cache` | cached metadata; cached listings |
 //! | `resources`, `advisor`, `mount` | the stores, the read sampler and the mount table |
 //!
@@ -47,6 +49,7 @@ mod report;
 mod resident;
 mod resources;
 mod reuse;
+mod revalidation;
 mod rules;
 mod single_flight;
 mod status;
@@ -56,5 +59,8 @@ mod write;
 
 pub use mount::OpenedMount;
 pub use resident::ResidencyIndex;
-pub use rules::{RULES_MAX, Rule, RulePath, TableFormat, check_rules};
+pub use rules::{
+    InheritedSetting, RULES_MAX, Rule, RulePath, TableFormat, check_rules, counts_against_shares,
+    inherited_settings,
+};
 pub use worker::{Worker, WorkerParts};

@@ -8,7 +8,7 @@ use larder_meta::MetaStore;
 use larder_pages::PageStore;
 use larder_protocol::member::WorkerId;
 
-use crate::{advisor::CacheSizeAdvisor, mount::WorkerMounts};
+use crate::{advisor::CacheSizeAdvisor, listing_cache::Walks, mount::WorkerMounts};
 
 /// The worker's stores, mounts and services. Components do not hold this struct: each constructor
 /// clones the fields it needs.
@@ -19,6 +19,7 @@ pub(crate) struct Resources {
     pub(crate) meta: Arc<MetaStore>,
     pub(crate) pages: Arc<PageStore>,
     pub(crate) advisor: Arc<CacheSizeAdvisor>,
+    pub(crate) walks: Arc<Walks>,
     pub(crate) budget: MemoryBudget,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,

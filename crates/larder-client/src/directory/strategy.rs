@@ -5,7 +5,8 @@
 //! store bills as much for it as for a dozen. A program that opens random files across many
 //! directories, such as a data loader, would use only one name from each listing. A directory scan
 //! uses all of them, and prefetch needs their order. So a directory is listed once its names are
-//! looked up in order, or once its single-name requests have taken as long as a listing would.
+//! looked up in order. Otherwise a known file is revalidated by itself, until the worker finds that
+//! listing its key range is cheaper (`larder-worker/src/revalidation/`).
 //!
 //! Locking: one lock guards the map, and is held only for a single lookup or update.
 
@@ -21,9 +22,6 @@ const DIRECTORIES_MAX: usize = 4096;
 /// Number of consecutive lookups in ascending name order that indicates a directory scan. Random
 /// lookups are in this order 1 time in 720.
 const IN_ORDER: u8 = 6;
-/// A directory is listed after this many single-name requests, which together take about as long as
-/// one listing.
-const SINGLE_REQUESTS_MAX: u8 = 4;
 /// In a large directory, one more page is listed after this many individual file lookups.
 const UNLISTED_MAX: u8 = 16;
 
@@ -38,8 +36,6 @@ struct DirectoryLookups {
     last: String,
     /// The number of consecutive lookups in ascending order.
     in_order: u8,
-    /// Single requests since the last listing.
-    single_requests: u8,
     /// Counts lookups of files that were not on any fetched listing page. Each time it reaches
     /// `UNLISTED_MAX`, the page that starts at `next` is fetched.
     unlisted: u8,
@@ -51,8 +47,6 @@ struct DirectoryLookups {
 pub(crate) enum LookupStrategy {
     /// List the directory, but use the cached entry for this lookup if there is one.
     Listing,
-    /// Use the cached entry, or else the directory's listing.
-    Cached,
     /// Use the cached entry, or else a request for this name only.
     Single,
 }
@@ -78,23 +72,12 @@ impl LookupHistory {
             lookups.in_order = 0;
             return LookupStrategy::Listing;
         }
-        if lookups.single_requests >= SINGLE_REQUESTS_MAX {
-            LookupStrategy::Cached
-        } else {
-            LookupStrategy::Single
-        }
+        LookupStrategy::Single
     }
 
     /// Returns whether a lookup has been recorded for `directory`.
     pub(crate) fn contains(&self, directory: &Path) -> bool {
         self.directories.lock().contains_key(directory)
-    }
-
-    /// Records that the store was queried for a single name.
-    pub(crate) fn record_single_request(&self, directory: &Path) {
-        if let Some(lookups) = self.directories.lock().get_mut(directory) {
-            lookups.single_requests = lookups.single_requests.saturating_add(1);
-        }
     }
 
     /// Records an individual lookup in a large directory. Returns the next page to list, if one is
@@ -110,13 +93,6 @@ impl LookupHistory {
     pub(crate) fn set_next_page(&self, directory: &Path, token: Option<String>) {
         if let Some(lookups) = self.directories.lock().get_mut(directory) {
             lookups.next = token.map_or(ListStart::Beginning, ListStart::Token);
-        }
-    }
-
-    /// Records that the directory was listed.
-    pub(crate) fn record_listing(&self, directory: &Path) {
-        if let Some(lookups) = self.directories.lock().get_mut(directory) {
-            lookups.single_requests = 0;
         }
     }
 }
@@ -141,23 +117,6 @@ mod tests {
         let strategies: Vec<LookupStrategy> = ('m'..='z').map(|key| strategy(key, true)).collect();
         assert_eq!(strategies, [LookupStrategy::Single; 14], "the page has already been listed");
         assert_eq!(strategy('a', false), LookupStrategy::Single, "back at the beginning");
-    }
-
-    #[test]
-    fn single_requests_cost_a_listing_at_most() {
-        let names = LookupHistory::default();
-        for _ in 0..SINGLE_REQUESTS_MAX {
-            assert_eq!(names.choose_strategy(&directory(1), "a", false), LookupStrategy::Single);
-            names.record_single_request(&directory(1));
-        }
-        assert_eq!(names.choose_strategy(&directory(1), "a", false), LookupStrategy::Cached);
-        assert_eq!(
-            names.choose_strategy(&directory(2), "a", false),
-            LookupStrategy::Single,
-            "directories are tracked separately"
-        );
-        names.record_listing(&directory(1));
-        assert_eq!(names.choose_strategy(&directory(1), "a", false), LookupStrategy::Single);
     }
 
     #[test]

@@ -116,7 +116,19 @@ impl DirectoryTree {
             }
             return Ok(found);
         }
+        if let Some(found) = self.known_directory(directory, &wanted).await {
+            return Ok(found);
+        }
         self.find_hedged(directory, name, freshness, on_opaque).await
+    }
+
+    /// Looks up a directory by the cached files below it, if its parent would have to be listed.
+    async fn known_directory(&self, parent: &Path, wanted: &str) -> Option<LookupResult> {
+        if self.worker.has_page(ListRequest::for_directory(parent, ListStart::Beginning), wanted) {
+            return None;
+        }
+        let name = Path::new(parent.mount.clone(), Key::new(wanted).ok()?);
+        Some(LookupResult { node: Node::Directory, age: self.worker.known_directory(&name).await? })
     }
 
     /// Looks up a name in a mount that always revalidates. If the name was seen before, as a file
@@ -186,14 +198,13 @@ impl DirectoryTree {
         let Ok(key) = Key::new(wanted) else { return Ok(None) };
         let path = Path::new(directory.mount.clone(), key);
         let expired = match strategy {
-            LookupStrategy::Listing | LookupStrategy::Cached => OnExpired::Skip,
+            LookupStrategy::Listing => OnExpired::Skip,
             LookupStrategy::Single if self.opens.expects_open(&path) => OnExpired::Fetch,
             LookupStrategy::Single => OnExpired::Revalidate,
         };
         let request = LeafRequest { path, expired };
         let reply = self.worker.with_timeout(self.worker.stat_leaf(request)).await?;
         if reply.as_ref().is_some_and(|reply| reply.outcome != CacheOutcome::Hit) {
-            self.lookup_history.record_single_request(directory);
             self.opens.record_miss(&Path::new(directory.mount.clone(), Key::new(wanted)?));
         }
         Ok(reply.map(|reply| LookupResult { node: Node::File(reply.status), age: reply.age }))
@@ -231,6 +242,7 @@ impl DirectoryTree {
         token: Option<String>,
     ) -> Result<DirectoryPage> {
         let start = token.map_or(ListStart::Beginning, ListStart::Token);
+        self.worker.record_listing(&ListRequest::for_directory(directory, start.clone()));
         let reply = self.directory_listing(directory, start).await?;
         let shadowed = self.shadowed_later(directory, &reply.page).await?;
         let mut page = to_page(&reply.page, directory.key.as_str(), &shadowed);
@@ -293,7 +305,6 @@ impl DirectoryTree {
         if reply.page.entries.iter().any(|entry| !entry.status.version.is_known()) {
             reply.page = Arc::new(self.with_versions(directory, &reply.page).await?);
         }
-        self.lookup_history.record_listing(directory);
         // Skip prefetch if every open revalidates: prefetched files would be requested again.
         if self.mounts.with_mount(&directory.mount, |mount| mount.freshness)? != Freshness::Always {
             self.siblings.record_page(directory, start, &reply.page);

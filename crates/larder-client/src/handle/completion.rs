@@ -68,7 +68,7 @@ impl FileCompleter {
     /// freed or replaced.
     fn complete(&self, handle: &FileHandle) -> impl Future<Output = ()> + use<> {
         let (path, status, content) = (handle.path.clone(), handle.status.clone(), handle.content);
-        let key = handle.guard.as_ref().and_then(TransferGuard::quota_key).map(str::to_owned);
+        let key = handle.guard.as_ref().and_then(TransferGuard::key_name).map(str::to_owned);
         let prefetcher = Arc::clone(&self.prefetcher);
         async move {
             let (worker, mut cached) = (&prefetcher.worker, 0);

@@ -3,12 +3,12 @@
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
-use larder_core::{Key, TaskKind, Timestamp};
+use larder_core::{Key, TaskKind, Timestamp, path::directories};
 use larder_protocol::wire::interest::{Topic, TopicKind};
 
 use super::{
     state::{Interests, Phase, RESOLUTION, Requests, State},
-    topics::{Need, directories},
+    topics::Need,
 };
 use crate::mount::Mount;
 

@@ -119,6 +119,7 @@ mod tests {
             is_shared: true,
             is_writable: false,
             stale_if_error: None,
+            is_requester_paid: false,
             prices: None,
         };
         let storage = MountedStore::bare(Arc::new(MemoryStore::new("lake", Clock::system())));

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use larder_core::{Freshness, Key, MountName, table_layout::has_uuid};
+use larder_core::{Key, MountName, path::directories, table_layout::has_uuid};
 use larder_protocol::wire::{
     interest::{Topic, TopicKind},
     message::{ListPage, ListRequest},
@@ -125,21 +125,10 @@ pub(crate) fn outlasts(mount: &Mount, other: &Mount) -> bool {
 }
 
 fn lifetime_of(mount: &Mount, may_be_write_once: bool) -> Duration {
-    let record = &mount.record;
-    let age = match record.freshness {
-        Freshness::MaxAge(age) if may_be_write_once && !record.is_freshness_chosen => {
-            age.max(WRITE_ONCE_AGE_MAX)
-        }
-        Freshness::MaxAge(age) => age,
-        Freshness::Always => Duration::ZERO,
-        Freshness::Immutable => FOREVER,
-    };
-    age.saturating_add(record.stale_if_error.unwrap_or_default()).min(FOREVER)
-}
-
-/// Returns the directory of `name` and those above it, the root last.
-pub(super) fn directories(name: &str) -> impl Iterator<Item = &str> {
-    name.rmatch_indices('/').map(|(slash, _)| &name[..=slash]).chain([""])
+    let (record, (age, grace)) = (&mount.record, mount.longest_freshness());
+    let extends = may_be_write_once && !record.is_freshness_chosen && !age.is_zero();
+    let age = if extends { age.max(WRITE_ONCE_AGE_MAX) } else { age };
+    age.saturating_add(grace).min(FOREVER)
 }
 
 fn topic_of(mount: &MountName) -> impl Fn(TopicKind, &str) -> Topic {

@@ -143,11 +143,16 @@ impl Invalidator {
         let _learning = mount.history.lock();
         let state = status.cloned().map_or(PathState::Absent, PathState::Present);
         let known = self.metadata.cached_metadata(path);
-        let known_from = mount.distrusted_at().max(self.router.last_clock_step());
-        mount.history.timeline.last_change(&path.key).max(known_from) < sent
+        self.last_change(mount, path) < sent
             && self.interests.covers(Need::file(mount, &path.key), sent)
             && known.is_none_or(|known| agree(&known.state, &state))
             && !self.listings.expire_contradicted(path, &state, sent)
+    }
+
+    /// Returns the last time at which a file may have changed, as far as this node knows.
+    pub(crate) fn last_change(&self, mount: &Mount, path: &Path) -> Timestamp {
+        let known_from = mount.distrusted_at().max(self.router.last_clock_step());
+        mount.history.timeline.last_change(&path.key).max(known_from)
     }
 
     /// Records that no key lies below a file, unless its entry is no longer `known`.
@@ -194,6 +199,7 @@ impl Invalidator {
                 self.put_entry(path, MetadataEntry::new(state, UnixMillis(0), false));
             }
             None => {
+                state.status().inspect(|status| self.rules.restore_pin(mount, path, status));
                 let entry = MetadataEntry::new(state, sent.millis(), is_leaf == Some(true));
                 self.metadata.insert_metadata(path, entry);
                 self.sweeper.sweep_if_due();

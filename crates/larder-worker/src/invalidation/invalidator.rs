@@ -16,6 +16,7 @@ use crate::{
     peers::PeerRouter,
     replaced::ReplacedVersions,
     resources::Resources,
+    rules::RuleEngine,
 };
 
 /// How many of the files that peers have changed are remembered.
@@ -26,7 +27,7 @@ const PEER_WRITES_MAX: usize = 16_384;
 #[derive(Debug)]
 pub(crate) struct Invalidator {
     pub(super) meta: Arc<MetaStore>,
-    pages: Arc<PageStore>,
+    pub(super) pages: Arc<PageStore>,
     pub(super) clock: Clock,
     pub(super) listings: Arc<ListingCache>,
     pub(crate) served: Arc<ServedVersions>,
@@ -34,6 +35,7 @@ pub(crate) struct Invalidator {
     pub(super) sweeper: Arc<MetadataSweeper>,
     pub(super) replaced: Arc<ReplacedVersions>,
     pub(super) router: Arc<PeerRouter>,
+    pub(super) rules: Arc<RuleEngine>,
     pub(crate) interests: Arc<Interests>,
     /// When peers reported that they had changed a file.
     pub(crate) peer_writes: Cache<Path, UnixMillis>,
@@ -43,7 +45,7 @@ impl Invalidator {
     pub(crate) fn new(
         resources: &Resources,
         listing: &ListingState,
-        metadata: &Arc<MetadataCache>,
+        (metadata, rules): (&Arc<MetadataCache>, &Arc<RuleEngine>),
         replaced: &Arc<ReplacedVersions>,
         interests: &Arc<Interests>,
     ) -> Arc<Self> {
@@ -57,6 +59,7 @@ impl Invalidator {
             sweeper: MetadataSweeper::new(resources),
             replaced: Arc::clone(replaced),
             router: Arc::clone(&interests.router),
+            rules: Arc::clone(rules),
             interests: Arc::clone(interests),
             peer_writes: Cache::new(PEER_WRITES_MAX),
         })
@@ -102,7 +105,11 @@ impl Invalidator {
     /// Returns its metadata, or `None` if a change has removed that from the cache already.
     fn record_gone(&self, mount: &Mount, path: &Path, version: &Version) -> Option<FileStatus> {
         let known = self.metadata.cached_metadata(path)?;
-        let verdict = mount.verdict(Subject::Listing, known.trusted_at(), self.clock.steady());
+        let verdict = mount.verdict(
+            (Subject::Listing, path.key.name()),
+            known.trusted_at(),
+            self.clock.steady(),
+        );
         let PathState::Present(status) = known.state else { return None };
         if status.version != *version {
             return None;

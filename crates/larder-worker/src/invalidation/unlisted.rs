@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Expires the cached metadata of files that a newer listing no longer shows.
 
-use larder_core::{Key, Path, Timestamp, UnixMillis};
+use larder_core::{ContentId, Key, Path, Timestamp, UnixMillis};
 use larder_meta::{MetadataEntry, PathState};
+use larder_pages::ContentClass;
 use larder_protocol::wire::message::ListRequest;
 
 use super::invalidator::Invalidator;
@@ -83,6 +84,7 @@ impl Invalidator {
         let (path, timeline) =
             (Path::new(mount.record.name.clone(), key.clone()), &mount.history.timeline);
         let mut has_conflict = self.listings.expire_contradicted(&path, &PathState::Absent, sent);
+        let content = known.state.status().map(|status| mount.content_id(key, &status.version));
         if known.checked_at != UnixMillis(0) {
             has_conflict |= timeline.last_answer(key) > sent;
             self.expire_entry(&path, known);
@@ -91,7 +93,19 @@ impl Invalidator {
         }
         if has_conflict {
             timeline.record_change(key, self.clock.timestamp());
+        } else if let Some(content) = content.filter(|_| timeline.last_answer(key) <= sent) {
+            self.release_pin(mount, (&path, content), sent);
         }
         !has_conflict
+    }
+
+    /// Lets the cache evict a pinned file that a listing lacks. Nobody may ever ask for it again,
+    /// which is how other files are found to be gone. It is pinned again if it reappears.
+    fn release_pin(&self, mount: &Mount, (path, content): (&Path, ContentId), sent: Timestamp) {
+        if self.pages.rule_of(content).is_some_and(|rule| rule.pin_bytes > 0) {
+            self.pages.classify(content, ContentClass::NONE);
+            mount.history.timeline.record_change(&path.key, sent);
+            self.metadata.invalidate_metadata(path);
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use larder_core::{
-    Clock, Error, ErrorKind, Key, Path, Result, Timestamp,
+    Cause, Clock, Error, ErrorKind, Key, Path, Result, Timestamp,
     table_layout::{CommitFile, ICEBERG_METADATA, delta_log_of},
 };
 use larder_protocol::wire::message::{ListPage, ListReply, ListRequest, ListStart};
@@ -41,6 +41,8 @@ pub(super) enum ListingRecency {
     Fresh,
     /// The page must come from a store request that started at or after this time.
     Since(Timestamp),
+    /// The page must be fresh, and no older than this. It may come from its owner's cache.
+    Within(Duration),
 }
 
 /// What a caller needs of a listing page, beyond what its request says.
@@ -146,7 +148,11 @@ impl Lister {
         let mount = self.mounts.get(&request.mount)?;
         let lacks_key = |page: &ListPage| lacks(page, key);
         let need = self.need_of_lookup(&mount, &request, key);
+        let began = self.clock.timestamp();
         let listed = self.checked_listing(&mount, request, need, lacks_key).await?;
+        if listed.sent >= began {
+            mount.counters.listing_waits.inc();
+        }
         let mut reply = self.list_reply(&listed);
         // The file may be new, and so have escaped `drop_false_prefixes`.
         let prefix = reply.page.prefixes.iter().position(|it| it.strip_suffix('/') == Some(key));
@@ -215,7 +221,7 @@ impl Lister {
         let listed = self.get_or_fetch_listing(mount, request.clone(), need).await?;
         if listed.complete_at >= watermark
             || !shows_absence(&listed.page)
-            || !self.is_fresh(mount, &listed)
+            || !self.is_fresh(mount, (&request, &listed))
         {
             return Ok(listed);
         }
@@ -242,20 +248,22 @@ impl Lister {
         let key = (mount.history.generation.load(Ordering::SeqCst), request);
         let cached = self.listings.get(&key);
         if let Some(listed) =
-            cached.as_ref().filter(|listed| self.is_recent_enough(mount, listed, recency))
+            cached.as_ref().filter(|listed| self.is_recent_enough(mount, (&key.1, listed), recency))
         {
             return Ok(listed.clone());
         }
+        let cause = Cause::current()
+            .or(cached.as_ref().filter(|_| !is_current).map(|_| Cause::Revalidation));
         let fallback = cached.filter(|listed| match need {
-            ListingNeed::Since(_) => mount.allows_stale(self.age(listed)),
+            ListingNeed::Since(_) => mount.allows_stale(&key.1.prefix, self.age(listed)),
             ListingNeed::Fresh | ListingNeed::Current => {
-                !now && self.may_serve_stale_listing(mount, listed)
+                !now && self.may_serve_stale_listing(mount, &key.1.prefix, listed)
             }
         });
         let fetch = self.fetch_listing_shared(mount, &key, recency, Requester::ThisNode);
         let result = tokio::select! {
             biased;
-            result = fetch => result,
+            result = Cause::scope_if(cause, fetch) => result,
             () = self.clock.sleep(STALE_FALLBACK_TIMEOUT), if fallback.is_some() => {
                 Err(Error::unavailable("the store did not respond in time"))
             }
@@ -303,7 +311,9 @@ impl Lister {
             }
             // The request is older than this call, so its answer counts only if it is still cached.
             let cached = self.listings.get(key);
-            if let Some(listed) = cached.filter(|it| self.is_recent_enough(mount, it, recency)) {
+            if let Some(listed) =
+                cached.filter(|it| self.is_recent_enough(mount, (&key.1, it), recency))
+            {
                 return Ok(listed);
             }
         }
@@ -312,41 +322,56 @@ impl Lister {
     fn is_recent_enough(
         &self,
         mount: &Mount,
-        listed: &CachedListing,
+        (request, listed): (&ListRequest, &CachedListing),
         recency: ListingRecency,
     ) -> bool {
-        self.is_fresh(mount, listed)
+        self.is_fresh(mount, (request, listed))
             && match recency {
                 ListingRecency::Fresh => true,
                 ListingRecency::Since(time) => listed.sent >= time,
+                ListingRecency::Within(age) => self.age(listed) <= age,
             }
     }
 
     /// Returns the cached page for a request, unless it has expired.
     pub(crate) fn fresh_page(&self, mount: &Mount, request: ListRequest) -> Option<CachedListing> {
-        let listed = self.listings.get(&(mount.history.generation.load(Ordering::SeqCst), request));
-        listed.filter(|listed| self.is_fresh(mount, listed))
+        let key = (mount.history.generation.load(Ordering::SeqCst), request);
+        self.listings.get(&key).filter(|listed| self.is_fresh(mount, (&key.1, listed)))
+    }
+
+    /// Returns a cached page that is no longer fresh.
+    pub(crate) fn expired_page(
+        &self,
+        mount: &Mount,
+        request: ListRequest,
+    ) -> Option<CachedListing> {
+        let key = (mount.history.generation.load(Ordering::SeqCst), request);
+        self.listings.get(&key).filter(|listed| !self.is_fresh(mount, (&key.1, listed)))
     }
 
     fn age(&self, listed: &CachedListing) -> Duration {
         self.clock.steady().since(listed.sent.millis())
     }
 
-    fn list_reply(&self, listed: &CachedListing) -> ListReply {
+    pub(super) fn list_reply(&self, listed: &CachedListing) -> ListReply {
         ListReply { page: Arc::clone(&listed.page), age: self.age(listed) }
     }
 
     /// Returns whether a cached page may be served while the store is unavailable.
-    fn may_serve_stale_listing(&self, mount: &Mount, listed: &CachedListing) -> bool {
+    fn may_serve_stale_listing(&self, mount: &Mount, prefix: &str, listed: &CachedListing) -> bool {
         // It lasts as long as its files do: on an immutable mount, until a change is reported.
         let checked = Some(listed.sent.millis()).filter(|_| listed.is_current);
-        mount.verdict(Subject::File, checked, self.clock.steady()).is_fresh()
-            || mount.allows_stale(self.age(listed))
+        mount.verdict((Subject::File, prefix), checked, self.clock.steady()).is_fresh()
+            || mount.allows_stale(prefix, self.age(listed))
     }
 
-    pub(super) fn is_fresh(&self, mount: &Mount, listed: &CachedListing) -> bool {
+    pub(super) fn is_fresh(
+        &self,
+        mount: &Mount,
+        (request, listed): (&ListRequest, &CachedListing),
+    ) -> bool {
         let checked = Some(listed.sent.millis()).filter(|_| listed.is_current);
-        mount.verdict(Subject::Listing, checked, self.clock.steady()).is_fresh()
+        mount.listing_verdict((request, &listed.page), checked, self.clock.steady()).is_fresh()
     }
 
     async fn fetch_listing(
@@ -358,7 +383,7 @@ impl Lister {
     ) -> Result<CachedListing> {
         // Another caller may have filled the cache since this caller checked it.
         if let Some(listed) = self.listings.get(&key)
-            && self.is_recent_enough(&mount, &listed, recency)
+            && self.is_recent_enough(&mount, (&key.1, &listed), recency)
         {
             return Ok(listed);
         }

@@ -10,7 +10,7 @@ use larder_core::{Error, Key, Result};
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        message::ListRequest,
+        message::{ListReply, ListRequest},
         peer::{PeerOperation, PeerResponse, Piece},
     },
 };
@@ -38,13 +38,15 @@ impl Lister {
         let now = self.clock.timestamp();
         let age_max = match recency {
             ListingRecency::Since(_) => Duration::ZERO,
-            ListingRecency::Fresh => {
+            ListingRecency::Fresh | ListingRecency::Within(_) => {
                 let changed = mount.history.timeline.last_change_below(&request.prefix);
                 let known_from = mount.freed_at().max(mount.distrusted_at()).max(self.started);
                 let known_from = known_from.max(self.router.last_clock_step());
                 now.since(changed.max(known_from)).saturating_sub(Duration::from_millis(1))
             }
         };
+        let age_max =
+            if let ListingRecency::Within(age) = recency { age.min(age_max) } else { age_max };
         let response = self.router.peers(mount)?.send_request(
             owner,
             peer_request(mount, PeerOperation::List(request.clone(), age_max)),
@@ -57,7 +59,25 @@ impl Lister {
         let age = age.min(age_max);
         let listed = self.listings.listing(request, page, now.before(age));
         // Check the page against this node's freshness setting, since the owner's may differ.
-        Some(listed).filter(|it| age.is_zero() || self.is_fresh(mount, it))
+        Some(listed).filter(|it| age.is_zero() || self.is_fresh(mount, (request, it)))
+    }
+
+    /// Returns a page that is at most `age_max` old, and caches the metadata of its files. Nodes
+    /// that ask for the same page share one request to the store.
+    pub(crate) async fn refresh_page(
+        self: &Arc<Self>,
+        mount: &Arc<Mount>,
+        request: ListRequest,
+        age_max: Duration,
+    ) -> Result<ListReply> {
+        let key = (mount.history.generation.load(Ordering::SeqCst), request);
+        let recency = ListingRecency::Within(age_max);
+        let listed = self.fetch_listing_shared(mount, &key, recency, Requester::ThisNode).await?;
+        // The page itself is of use only to peers, and would displace those of directories.
+        if self.router.peers(mount).is_none() || self.listing_owner(mount, &key.1).is_some() {
+            self.listings.remove(&key);
+        }
+        Ok(self.list_reply(&listed))
     }
 
     pub(crate) async fn list_for_peer(
@@ -73,7 +93,8 @@ impl Lister {
         }
         let (key, now) =
             ((mount.history.generation.load(Ordering::SeqCst), request), self.clock.timestamp());
-        let is_expired = self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, &it));
+        let is_expired =
+            self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, (&key.1, &it)));
         let since = if is_expired { now } else { now.before(age_max) };
         let recency = ListingRecency::Since(since);
         let listed = self.fetch_listing_shared(mount, &key, recency, Requester::Peer).await?;

@@ -42,7 +42,8 @@ impl MetadataCache {
         let (mount, known) = (self.mounts.get(&path.mount).ok()?, self.cached_metadata(path)?);
         match known.state {
             PathState::Present(status)
-                if mount.allows_stale(self.clock.steady().since(known.checked_at)) =>
+                if mount
+                    .allows_stale(path.key.name(), self.clock.steady().since(known.checked_at)) =>
             {
                 Some(status)
             }

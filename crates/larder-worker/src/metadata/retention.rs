@@ -74,11 +74,12 @@ impl MetadataSweeper {
         };
         let subject =
             if known.state == PathState::Absent { Subject::Absence } else { Subject::File };
-        let usable = mount.verdict(subject, known.trusted_at(), now).is_fresh() && !crowded;
+        let usable = mount.verdict((subject, path.key.name()), known.trusted_at(), now).is_fresh()
+            && !crowded;
         match &known.state {
             PathState::Absent => usable,
             PathState::Present(status) => {
-                let may_serve_stale = mount.allows_stale(age) && !crowded;
+                let may_serve_stale = mount.allows_stale(path.key.name(), age) && !crowded;
                 usable
                     || may_serve_stale
                     || age < RETENTION_MIN

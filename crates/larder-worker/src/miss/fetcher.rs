@@ -24,6 +24,7 @@ use super::{
 use crate::{
     foundation::Foundation,
     invalidation::Invalidator,
+    listing_cache::Walks,
     metadata::MetadataCache,
     mount::{FileVersion, Mount},
     peers::PeerRouter,
@@ -54,6 +55,7 @@ pub(crate) struct Fetcher {
     pub(super) metadata: Arc<MetadataCache>,
     pub(super) router: Arc<PeerRouter>,
     pub(super) rules: Arc<RuleEngine>,
+    pub(super) walks: Arc<Walks>,
     pub(crate) copies: Arc<Copies>,
     sinks: Arc<PageSinks>,
     replaced: Arc<ReplacedVersions>,
@@ -72,6 +74,7 @@ impl Fetcher {
             metadata: Arc::clone(&foundation.metadata),
             router: Arc::clone(&foundation.router),
             rules: Arc::clone(&foundation.rules),
+            walks: Arc::clone(&resources.walks),
             copies: Arc::clone(&foundation.copies),
             sinks: Arc::clone(&foundation.sinks),
             replaced: Arc::clone(&foundation.replaced),

@@ -65,6 +65,7 @@ impl Fetcher {
             cached_only: false,
             had_checksum_error: fetch.selector.saw_corruption(),
             share: self.rules.share_of(&file.path),
+            is_listed: self.walks.includes(&file.path, self.clock.elapsed()),
             wants_unread: true,
         };
         while let FetchSource::Peer(owner) = fetch.selector.source() {

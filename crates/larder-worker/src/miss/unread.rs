@@ -22,6 +22,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use larder_core::{
     ByteRange, ContentId, FileContent, PAGE_SIZE, Predictor, PrefetchScheduler, page,
 };
+use larder_pages::AccessKind;
 use parking_lot::RwLock;
 
 /// Maximum number of ranges per generation; about one megabyte.
@@ -78,6 +79,11 @@ impl UnreadBytes {
         bytes.overlaps(content, range)
     }
 
+    /// Returns what a read of a range tells the eviction policy.
+    pub(crate) fn access_to(&self, content: ContentId, range: ByteRange) -> AccessKind {
+        if self.overlaps(content, range) { AccessKind::FirstRead } else { AccessKind::Read }
+    }
+
     /// Returns the predictor that has fetched unread pages of a range, if any.
     pub(crate) fn predictor(&self, content: ContentId, range: ByteRange) -> Option<Predictor> {
         let (_, pages) = &*self.ranges.read();
@@ -100,7 +106,7 @@ impl UnreadBytes {
     }
 
     /// Counts the prefetched pages that `range` touches as read, without claiming any bytes.
-    pub(crate) fn credit_predictors(&self, content: ContentId, range: ByteRange) {
+    fn credit_predictors(&self, content: ContentId, range: ByteRange) {
         let touched = page::align(range, u64::MAX);
         if self.ranges.read().1.overlaps(content, touched) {
             let (_, pages) = &mut *self.ranges.write();

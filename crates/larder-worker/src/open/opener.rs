@@ -79,7 +79,7 @@ impl Opener {
         // need one that starts after this call.
         let is_for_write = intent.from_store && intent.span.is_none();
         let is_commit = self.rules.commit_file(mount, path).is_some_and(|it| it != CatalogTarget);
-        if mount.record.freshness == Freshness::Always || is_commit || is_for_write {
+        if mount.freshness_of(path.key.name()) == Freshness::Always || is_commit || is_for_write {
             return Arc::clone(self).open_in_store(file(), Priority::new(intent.urgency)).await;
         }
         for attempt in 0..OPEN_ATTEMPTS_MAX {

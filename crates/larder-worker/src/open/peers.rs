@@ -30,6 +30,9 @@ use crate::{mount::Mount, peers::peer_request};
 /// read from it.
 const READER_WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// The least age that cached metadata is given, because an age of zero stands for a new request.
+const CACHED_AGE_MIN: Duration = Duration::from_millis(1);
+
 impl Opener {
     /// Returns the peer that should open a file because it owns the data to be read.
     pub(super) fn owner_for_open(
@@ -55,15 +58,17 @@ impl Opener {
         if let Some((status, age)) = self.attributes_at_owner(mount, path, *intent).await {
             return OpenStrategy::FromPeer(Some(status), age);
         }
-        let Some(span) = intent.span else { return OpenStrategy::Status };
+        let Some(span) = intent.span else { return self.stat_strategy(mount, path, *intent).await };
         let locally =
             |span| if mount.has_index() { OpenStrategy::Status } else { OpenStrategy::Bytes(span) };
         let Some(peers) = self.router.peers(mount) else { return locally(span) };
-        let Some(span) = first_piece_span(span) else { return OpenStrategy::Status };
+        let Some(span) = first_piece_span(span) else {
+            return self.stat_strategy(mount, path, *intent).await;
+        };
         let Some(owner) = *owner else { return locally(span) };
         let (key, attributes) = (path.key.clone(), intent.attributes.is_some());
-        let request =
-            PeerOperation::Open { key, span, attributes, share: self.rules.share_of(path) };
+        let (share, age_max) = (self.rules.share_of(path), self.age_max_at_peer(mount, path));
+        let request = PeerOperation::Open { key, span, attributes, share, age_max };
         let describe = || {
             let known = self.metadata.last_status(path);
             let cached = known.filter(|status| self.starts_resident(mount, path, status, span));
@@ -71,12 +76,60 @@ impl Opener {
         };
         let response =
             self.router.batcher.open((peers, owner), peer_request(mount, request), describe);
-        // The owner always asks the store.
-        let _waiting = request::wait(Wait::Store);
+        // An owner that asks the store says so, except in earlier releases.
+        let _waiting = age_max.is_zero().then(|| request::wait(Wait::Store));
         match self.router.with_owner_timeout(mount, owner, response).await {
             Ok(PeerResponse::Status(status, age)) => OpenStrategy::FromPeer(status, age),
             Ok(_) | Err(_) => OpenStrategy::Status,
         }
+    }
+
+    /// Takes the owner's metadata of a file that it has cached, if that is fresh.
+    async fn stat_strategy(&self, mount: &Mount, path: &Path, intent: OpenIntent) -> OpenStrategy {
+        if intent.from_store || self.router.peers(mount).is_none() {
+            return OpenStrategy::Status;
+        }
+        let age_max = self.age_max_at_peer(mount, path);
+        if !age_max.is_zero()
+            && let Some((status, age)) =
+                Box::pin(self.router.status_cached_by_owner(mount, path)).await
+            && age <= age_max
+            && intent.is_satisfied_by(&status)
+        {
+            return OpenStrategy::FromPeer(Some(status), age.max(CACHED_AGE_MIN));
+        }
+        OpenStrategy::Status
+    }
+
+    /// Returns how old a peer's metadata of a file may be: fresh by this node's settings, and newer
+    /// than any change that this node knows of.
+    fn age_max_at_peer(&self, mount: &Mount, path: &Path) -> Duration {
+        let since_change = self.clock.timestamp().since(self.invalidator.last_change(mount, path));
+        let lifetime = self.rules.lifetime(mount, path, Duration::ZERO).unwrap_or_default();
+        let age_max = lifetime.min(since_change.saturating_sub(CACHED_AGE_MIN));
+        // A rule's freshness does not apply to older metadata.
+        let limits = [
+            age_max,
+            age_max.min(mount.record.freshness.lifetime(Duration::ZERO).unwrap_or_default()),
+        ];
+        let is_fresh = |age: &Duration| self.rules.lifetime(mount, path, *age).is_some();
+        match self.rules.commit_file(mount, path) {
+            None => limits.into_iter().find(is_fresh).unwrap_or_default(),
+            Some(_) => Duration::ZERO,
+        }
+    }
+
+    /// Returns this node's metadata of a file for a peer, if it is fresh and at most `age_max` old.
+    pub(crate) fn cached_for_peer(
+        &self,
+        (mount, path): (&Mount, &Path),
+        intent: OpenIntent,
+        age_max: Duration,
+    ) -> Option<(FileStatus, Duration)> {
+        let intent = OpenIntent { from_store: false, ..intent };
+        let opened = self.open_from_cache(mount, path, intent)?.ok()?;
+        let age = self.clock.steady().since(opened.checked).max(CACHED_AGE_MIN);
+        (age <= age_max).then_some((opened.status, age))
     }
 
     /// Returns whether a file is never written twice, and this node or its owner has fresh metadata
@@ -145,12 +198,13 @@ impl Opener {
         (is_same_write && intent.is_satisfied_by(&status)).then_some((status, age))
     }
 
+    /// Opens a file in the store for a peer.
     pub(crate) async fn open_for_peer(
         self: &Arc<Self>,
         mount: &Arc<Mount>,
         key: Key,
         intent: OpenIntent,
-    ) -> Result<PeerResponse> {
+    ) -> Result<(PeerResponse, CacheOutcome)> {
         // The requester subtracts the age from the time of its request.
         let (path, began) = (Path::new(mount.record.name.clone(), key), self.clock.steady());
         match self.open_file(mount, &path, intent).await {
@@ -165,7 +219,10 @@ impl Opener {
                         drop(fetch);
                     });
                 }
-                Ok(PeerResponse::Status(Some(opened.status), began.since(opened.checked)))
+                Ok((
+                    PeerResponse::Status(Some(opened.status), began.since(opened.checked)),
+                    opened.outcome,
+                ))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let known = self
@@ -173,7 +230,7 @@ impl Opener {
                     .cached_metadata(&path)
                     .filter(|known| known.state == PathState::Absent);
                 let checked = known.ok_or(error)?.checked_at;
-                Ok(PeerResponse::Status(None, began.since(checked)))
+                Ok((PeerResponse::Status(None, began.since(checked)), CacheOutcome::Miss))
             }
             Err(error) => Err(error),
         }

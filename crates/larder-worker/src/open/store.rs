@@ -9,7 +9,7 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    ByteRange, Error, ErrorKind, FileStatus, Path, Predictor, RangeSpec, Result, Timestamp,
+    ByteRange, Cause, Error, ErrorKind, FileStatus, Path, Predictor, RangeSpec, Result, Timestamp,
     UnixMillis,
     page::{self, SMALL_FILE_MAX},
     prefetch::TAIL,
@@ -95,6 +95,7 @@ impl Opener {
             }
         };
         self.raise_watermark(&file, result.as_ref().ok().and_then(OpenResponse::new_status)).await;
+        let is_from_cache = matches!(&result, Ok(OpenResponse::FromPeer(_, age)) if !age.is_zero());
         let (result, requested_at) = resolve_peer_response(path, result, requested_at);
         self.hold_for(&file, result.as_ref().err().map(Error::kind)).await;
         // Return validation errors immediately: a length mismatch is not an outage, so it must not
@@ -118,7 +119,11 @@ impl Opener {
             (Ok(OpenResponse::Status(status)), before) => {
                 let same = inherits || before.is_some_and(|old| old.version == status.version);
                 let same = same || mount.has_index();
-                let outcome = if same { CacheOutcome::Revalidated } else { CacheOutcome::Miss };
+                let outcome = match (same, is_from_cache) {
+                    (_, true) => CacheOutcome::Hit,
+                    (true, false) => CacheOutcome::Revalidated,
+                    (false, false) => CacheOutcome::Miss,
+                };
                 Ok(ResolvedFile { outcome, ..self.cache_opened(mount, path, status, requested_at) })
             }
             (Ok(OpenResponse::Content(content)), _) => {
@@ -188,7 +193,8 @@ impl Opener {
             }
             OpenStrategy::FromPeer(..) | OpenStrategy::Status => {
                 let store = mount.storage.with_priority(priority);
-                store.stat(&path.key).await.map(OpenResponse::Status)
+                let stat = Cause::scope_if(revalidation_of(before), store.stat(&path.key));
+                stat.await.map(OpenResponse::Status)
             }
             OpenStrategy::Bytes(span) => {
                 let is_cached =
@@ -200,7 +206,8 @@ impl Opener {
                 };
                 let cached = cached.or(on_peer.as_ref());
                 let request = BytesRequest { span, intent: *intent, before, cached };
-                match (self.open_with_read(mount, path, request, priority).await?, on_peer) {
+                let read = self.open_with_read(mount, path, request, priority);
+                match (Cause::scope_if(revalidation_of(cached), read).await?, on_peer) {
                     (OpenResponse::Unchanged, Some(status)) => Ok(OpenResponse::Status(status)),
                     (response, _) => Ok(response),
                 }
@@ -348,9 +355,11 @@ impl Opener {
     /// For a table's commit files, the mount's freshness still allows that.
     fn bridges_outage(&self, mount: &Mount, path: &Path, known: &MetadataEntry) -> bool {
         let now = self.clock.steady();
-        mount.allows_stale(now.since(known.checked_at))
+        mount.allows_stale(path.key.name(), now.since(known.checked_at))
             || (self.rules.commit_file(mount, path).is_some()
-                && mount.verdict(Subject::File, known.trusted_at(), now).is_fresh())
+                && mount
+                    .verdict((Subject::File, path.key.name()), known.trusted_at(), now)
+                    .is_fresh())
     }
 
     /// Handles a failed open: caches "not found", and serves stale metadata during an outage if
@@ -376,6 +385,11 @@ impl Opener {
             _ => Err(error),
         }
     }
+}
+
+/// Returns the cause of a reader's request for a file of which this node or a peer has a version.
+fn revalidation_of(cached: Option<&FileStatus>) -> Option<Cause> {
+    Cause::current().or(cached.map(|_| Cause::Revalidation))
 }
 
 /// Returns which pages of an open's response are prefetched: all, or those before the read.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use larder_core::{
-    Clock, Error, Key, MountName, Result, Timestamp, UnixMillis, page::FILE_LENGTH_MAX,
+    Cause, Clock, Error, Key, MountName, Result, Timestamp, UnixMillis, page::FILE_LENGTH_MAX,
 };
 use larder_protocol::{
     member::WorkerId,
@@ -124,7 +124,8 @@ impl PeerRouter {
         operation: PeerOperation,
     ) -> Result<PeerResponse> {
         let mount = MountName::new("any")?;
-        self.send(node, PeerRequest { mount, location_id: String::new(), operation }).await
+        self.send(node, PeerRequest { mount, location_id: String::new(), operation, cause: None })
+            .await
     }
 
     async fn send(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse> {
@@ -158,7 +159,8 @@ fn slots(mount: &Mount, key: &Key, length: u64) -> impl Iterator<Item = Slot> {
 /// Builds a peer request for `mount`.
 pub(crate) fn peer_request(mount: &Mount, request: PeerOperation) -> PeerRequest {
     let location_id = mount.record.location_id();
-    PeerRequest { mount: mount.record.name.clone(), location_id, operation: request }
+    let cause = Cause::current().map(|it| it.as_str().to_owned());
+    PeerRequest { mount: mount.record.name.clone(), location_id, operation: request, cause }
 }
 
 fn origin_of(clock: &Clock) -> UnixMillis {

@@ -13,7 +13,7 @@ use larder_core::{
     ByteRange, Clock, Error, FileContent, FileStatus, Lease, Path, Predictor, Result, SEGMENT_SIZE,
     UnixMillis, page,
 };
-use larder_pages::{PageStore, RangePart, SegmentRead};
+use larder_pages::{AccessKind, PageStore, RangePart, SegmentRead};
 use larder_protocol::wire::{
     body::{Body, Chunk, StreamedBytes},
     message::CacheOutcome,
@@ -335,7 +335,12 @@ impl ReadCursor {
         let end = self.rest.end.min(self.segment_end());
         let range = ByteRange::new(self.rest.start, end);
         self.source.fetcher.update_ownership(&self.file, self.content, range);
-        self.source.pages.get(self.content, range).into()
+        let access = match self.purpose {
+            CursorPurpose::Read => self.source.fetcher.unread.access_to(self.content.id, range),
+            CursorPurpose::Load => AccessKind::FirstRead,
+            CursorPurpose::Prefetch(_) => AccessKind::Peek,
+        };
+        self.source.pages.look_up(self.content, range, access).into()
     }
 
     fn segment_end(&self) -> u64 {

@@ -10,5 +10,5 @@ mod reader;
 mod uncached;
 
 pub(crate) use cursor::{ContentReader, CursorPurpose};
-pub(crate) use reader::{ReadListener, Reader};
+pub(crate) use reader::{ObservedRead, ReadListener, Reader};
 pub(crate) use uncached::UncachedReader;

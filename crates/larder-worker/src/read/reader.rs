@@ -26,14 +26,20 @@ use crate::{
 
 /// Is told of the reads of clients and peers.
 pub(crate) trait ReadListener {
-    /// Called before `range` is read, and so while its prefetched bytes still count as unread.
-    fn on_read(
-        &self,
-        file: (&Arc<Mount>, &Path),
-        content: FileContent,
-        range: ByteRange,
-        outcome: CacheOutcome,
-    );
+    /// Called before the range is read, and so while its prefetched bytes still count as unread.
+    fn on_read(&self, read: ObservedRead<'_>);
+}
+
+/// A read that is about to be served.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ObservedRead<'a> {
+    pub(crate) mount: &'a Arc<Mount>,
+    pub(crate) path: &'a Path,
+    pub(crate) content: FileContent,
+    pub(crate) range: ByteRange,
+    /// The bytes after the range that are fetched with it.
+    pub(crate) ahead: u64,
+    pub(crate) outcome: CacheOutcome,
 }
 
 /// Serves and counts the reads of clients.
@@ -100,7 +106,15 @@ impl Reader {
         cursor.ahead = request.ahead.max(small);
         cursor.set_initial_fetch(opened.fetch);
         let outcome = cursor.outcome(opened.outcome);
-        listener.on_read((&mount, &request.path), cursor.content, rest, outcome);
+        let (path, content, ahead) = (&request.path, cursor.content, cursor.ahead);
+        listener.on_read(ObservedRead {
+            mount: &mount,
+            path,
+            content,
+            range: rest,
+            ahead,
+            outcome,
+        });
         let is_final = !matches!(outcome, CacheOutcome::Miss | CacheOutcome::Part)
             && !self.fetcher.unread.overlaps(cursor.content.id, rest);
         let live =
@@ -166,11 +180,25 @@ impl Reader {
     /// Records one read of each segment of a file that a client reads directly from the cache
     /// directory. The data would otherwise look unused: the cache size advisor would
     /// overestimate the hit ratio of a smaller cache, and its prefetch would look wasted.
-    pub(crate) fn count_whole_read(&self, request: &WholeFileRequest) -> Result<()> {
+    pub(crate) fn count_whole_read(
+        &self,
+        request: &WholeFileRequest,
+        listener: &impl ReadListener,
+    ) -> Result<()> {
         let mount = self.mounts.get(&request.path.mount)?;
         let content = mount.content(&request.path.key, &request.status);
         let length = content.length;
-        self.fetcher.unread.credit_predictors(content.id, ByteRange::new(0, length));
+        let (path, all, outcome) = (&request.path, ByteRange::new(0, length), CacheOutcome::Hit);
+        listener.on_read(ObservedRead {
+            mount: &mount,
+            path,
+            content,
+            range: all,
+            ahead: 0,
+            outcome,
+        });
+        self.pages.look_up(content, all, self.fetcher.unread.access_to(content.id, all));
+        self.fetcher.unread.claim(content.id, all);
         let starts = (0..length).step_by(usize::try_from(SEGMENT_SIZE).unwrap_or(usize::MAX));
         for start in starts {
             let range = ByteRange::new(start, (start + SEGMENT_SIZE).min(length));

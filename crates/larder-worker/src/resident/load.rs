@@ -10,10 +10,10 @@ use larder_core::{
     RangeSpec, Result, SEGMENT_SIZE, TransferProgress, UnixMillis,
 };
 use larder_meta::PathState;
-use larder_pages::{PageStore, RangePart};
+use larder_pages::{LoadKind, PageStore, RangePart};
 use larder_protocol::wire::{
     message::{LoadPart, LoadReply, LoadRequest},
-    peer::{Peers, Piece},
+    peer::{PIECE_SIZE, Peers, Piece},
 };
 use larder_ufs::priority::Urgency;
 
@@ -108,7 +108,7 @@ impl Loader {
         let mount = self.mounts.get(&request.path.mount)?;
         let reads_ahead = request.predictor.is_some() && request.part.is_some();
         let is_unwanted = request.predictor == Some(Predictor::Siblings)
-            && !self.rules.may_prefetch(&request.path);
+            && self.rules.prefetch_setting(&request.path) == Some(false);
         if is_unwanted || reads_ahead && self.metadata.is_recently_purged(&mount, &request.path) {
             return Ok(LoadReply::default());
         }
@@ -123,14 +123,21 @@ impl Loader {
         self.load_opened(&mount, request, opened, for_peer).await
     }
 
-    /// Loads a file of a tree that is being read. It is opened as its reader would open it, so that
-    /// the two share a request.
-    pub(crate) async fn load_predicted(&self, mount: &Arc<Mount>, path: Path) -> Result<LoadReply> {
+    /// Loads the first `part` of a file of a tree that is being read. It is opened as its reader
+    /// would open it, so that the two share a request.
+    pub(crate) async fn load_predicted(
+        &self,
+        mount: &Arc<Mount>,
+        path: Path,
+        part: ByteRange,
+    ) -> Result<LoadReply> {
         let (attributes, predictor) =
             (Some(MissingAttributes::Checksums), Some(Predictor::Siblings));
-        let intent = OpenIntent { attributes, span: Some(RangeSpec::All), predictor, ..METADATA };
+        let span = if part.end < PIECE_SIZE / 2 { RangeSpec::All } else { RangeSpec::Range(part) };
+        let intent = OpenIntent { attributes, span: Some(span), predictor, ..METADATA };
         let opened = self.opener.open_file(mount, &path, intent).await?;
-        let request = LoadRequest { predictor, ..LoadRequest::whole(path) };
+        let part = Some(LoadPart { status: opened.status.clone(), range: part });
+        let request = LoadRequest { predictor, part, ..LoadRequest::whole(path) };
         self.load_opened(mount, request, opened, false).await
     }
 
@@ -190,7 +197,8 @@ impl Loader {
         cursor.for_peer = for_peer;
         cursor.set_initial_fetch(opened.fetch);
         let is_requested = request.predictor.is_none() && !request.is_handover;
-        let _load = is_requested.then(|| self.pages.begin_load(cursor.content.id));
+        let _load =
+            is_requested.then(|| self.pages.begin_load(cursor.content.id, LoadKind::Requested));
         let progress = TransferProgress::current();
         while cursor.next_chunk().await?.is_some() {
             progress.record_read(range.start..cursor.position().clamp(range.start, range.end));
@@ -205,6 +213,9 @@ impl Loader {
         }
         let (content, fetched_bytes) = (cursor.content, cursor.from_store);
         drop(cursor);
+        if is_requested {
+            mount.counters.load_requests.inc_by(fetched_bytes.div_ceil(SEGMENT_SIZE));
+        }
         if self.resident_bytes(content, range) < length {
             // Bound the wait, since other readers can keep the fetch running indefinitely.
             self.clock

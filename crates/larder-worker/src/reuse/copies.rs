@@ -157,7 +157,7 @@ impl Copies {
         let (from, heir) = (source.content, self.heir(source.content.id));
         let Some((Link { copy, renaming, .. }, sink)) = heir else { return };
         let rules = self.rules.current();
-        if rules.cache_decision(&source.path) == rules.cache_decision(&copy.path) {
+        if rules.cache_decision(&source.path, None) == rules.cache_decision(&copy.path, None) {
             let _renaming = renaming.write().await;
             if self.rename(&sink, from, copy.content).await {
                 return self.table.lock().redirect(from.id, copy.content.id);

@@ -19,7 +19,7 @@ use crate::{
     open::{OpenIntent, Opener, ResolvedFile},
     read::{ContentReader, CursorPurpose},
     resources::Resources,
-    rules::{CacheDecision, RuleEngine},
+    rules::RuleEngine,
 };
 
 /// Serves requests for the metadata of a file or of one of its parts.
@@ -122,7 +122,7 @@ impl StatResolver {
         intent: OpenIntent,
         (predictor, span): (Predictor, Option<RangeSpec>),
     ) -> Result<StatReply> {
-        let bypasses_cache = self.rules.current().cache_decision(path) == CacheDecision::Bypass;
+        let bypasses_cache = self.rules.bypasses_cache(path);
         let permit = self.scheduler.try_admit(predictor);
         let span = span.filter(|_| permit.is_some() && !bypasses_cache);
         let intent = OpenIntent { span, predictor: Some(predictor), ..intent };

@@ -23,7 +23,7 @@ use crate::{
     interest::{Interests, Need, outlasts},
     invalidation::Invalidator,
     listing::{Lister, PlanGuard},
-    listing_cache::ListingState,
+    listing_cache::{ListingState, Walks},
     metadata::MetadataCache,
     miss::Fetcher,
     mount::{Mount, OpenedMount, WorkerMounts},
@@ -34,6 +34,7 @@ use crate::{
     report::{Explainer, Reporter},
     resident::{CacheDirectories, Evictor, Loader, OrphanRemover, Purger, ResidencyIndex, disks},
     resources::Resources,
+    revalidation::{PinSweeper, Revalidator},
     rules::{PinnedFiles, Rule, RuleEngine, RuleSet},
     status::{LeafResolver, StatResolver},
     trees::TreePrefetcher,
@@ -99,6 +100,9 @@ pub struct Worker {
     forwarder: Arc<Forwarder>,
     loader: Arc<Loader>,
     trees: TreePrefetcher,
+    walks: Arc<Walks>,
+    revalidator: Arc<Revalidator>,
+    pin_sweeper: Arc<PinSweeper>,
     evictor: Arc<Evictor>,
     purger: Arc<Purger>,
     orphans: Arc<OrphanRemover>,
@@ -120,7 +124,7 @@ impl Worker {
         pinned.capacity = capacity;
         let rules = RuleSet::new(rules)?.with_pins(pinned);
         pages.clock = clock.clone();
-        pages.classes = rules.classes();
+        pages.classes = rules.classes().to_vec();
         let meta = larder_meta::MetaStoreOptions::new(metadata);
         let waiting =
             usize::try_from(budget.total() / METADATA_BUDGET_DIVISOR).unwrap_or(usize::MAX);
@@ -135,7 +139,9 @@ impl Worker {
         }
         let advisor = CacheSizeAdvisor::new(disks::capacity(&pages), stores.len(), clock.clone());
         let (advisor, mounts) = (Arc::new(advisor), Arc::new(WorkerMounts::new(stores, &metrics)));
-        let resources = Resources { id, mounts, meta, pages, advisor, budget, clock, metrics };
+        let walks = Arc::default();
+        let resources =
+            Resources { id, mounts, meta, pages, advisor, walks, budget, clock, metrics };
         let worker = Arc::new(Self::assemble(resources, &rules));
         worker.mounts.all().for_each(|mount| worker.distrust_earlier_runs(&mount));
         worker.rules.spawn_reclassification(&[&rules])?;
@@ -234,7 +240,7 @@ impl Worker {
     fn distrust_earlier_runs(&self, mount: &Mount) {
         mount.history.watermark.raise(Duration::ZERO, &self.clock);
         let record = &mount.record;
-        if (record.freshness == Freshness::Immutable || record.stale_if_error.is_some())
+        if (record.freshness == Freshness::Immutable || !mount.longest_freshness().1.is_zero())
             && !self.meta.statuses(&record.name, "", None, 1).is_ok_and(|it| it.is_empty())
         {
             self.interests.assume(Need::mount(mount));
@@ -332,7 +338,9 @@ impl Worker {
         let evictor = Evictor::new(&resources, &foundation);
         let loader = Loader::new(&resources, &foundation, &fetcher, &opener, &contents);
         let directories = CacheDirectories::new(&resources);
+        let revalidator = Revalidator::new(&resources, &foundation.rules, &lister);
         Self {
+            pin_sweeper: PinSweeper::new(&resources, &foundation.rules, &lister),
             reader: Reader::new(&resources, &fetcher, &opener, &contents),
             uncached: UncachedReader::new(&resources),
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
@@ -345,7 +353,8 @@ impl Worker {
             purger: Purger::new(&resources, &foundation, &evictor),
             orphans: OrphanRemover::new(&resources),
             handover: Handover::new(&resources, &foundation),
-            reporter: Reporter::new(&resources, &foundation, &directories),
+            reporter: Reporter::new(&resources, &foundation, &directories, &revalidator),
+            revalidator,
             explainer: Explainer::new(&resources, &foundation, &fetcher),
             fetcher,
             opener,
@@ -362,6 +371,7 @@ impl Worker {
             interests: foundation.interests,
             invalidator: foundation.invalidator,
             mounts: resources.mounts,
+            walks: resources.walks,
             meta: resources.meta,
             pages: resources.pages,
             advisor: resources.advisor,

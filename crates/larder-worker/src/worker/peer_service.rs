@@ -4,10 +4,12 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
-use larder_core::{ByteRange, Error, FileContent, MissingAttributes, Path, Random, Result};
+use larder_core::{
+    ByteRange, Cause, Error, FileContent, MissingAttributes, Path, Random, RangeSpec, Result,
+};
 use larder_meta::PathState;
 use larder_protocol::wire::{
-    message::{LoadPart, LoadReply, LoadRequest},
+    message::{CacheOutcome, LoadPart, LoadReply, LoadRequest},
     move_lock::MoveKind,
     peer::{PeerOperation, PeerRequest, PeerResponse, PeerService, PieceRequest},
 };
@@ -18,20 +20,47 @@ use crate::{mount::Mount, open::OpenIntent};
 #[async_trait]
 impl PeerService for Worker {
     async fn handle_request(&self, envelope: PeerRequest) -> Result<PeerResponse> {
+        let cause = envelope.cause.as_deref().and_then(Cause::named);
+        Cause::scope_if(cause, self.dispatch(envelope)).await
+    }
+
+    fn cached_prefix(&self, request: &PieceRequest) -> Result<(u64, u64)> {
+        let content = self.mounts.content_of(request)?;
+        self.rules.charge_to(&request.path, request.share.as_deref());
+        if request.is_listed {
+            self.walks.record_at_peer(&request.path, self.clock.elapsed());
+        }
+        let cached = self.pages.cached_prefix(content, request.range);
+        Ok((cached.cached, cached.missing))
+    }
+
+    fn claim(&self, request: &PieceRequest, range: ByteRange) -> Vec<ByteRange> {
+        let content = self.mounts.content_of(request);
+        content.map(|content| self.fetcher.unread.claim(content.id, range)).unwrap_or_default()
+    }
+
+    fn probe_metadata(&self) {
+        // Look up a random key. Real keys are hashes, so this reads a random part of the metadata
+        // database.
+        let mut key = [0; 20];
+        key[..8].copy_from_slice(&Random::new().next().to_le_bytes());
+        // Ignore errors: this probe only detects a hanging disk, and a disk that fails promptly
+        // does not block requests.
+        let _ = self.meta.residency(&key);
+    }
+}
+
+impl Worker {
+    async fn dispatch(&self, envelope: PeerRequest) -> Result<PeerResponse> {
         if let Some(response) = self.handle_for_all_mounts(&envelope.operation).await {
             return response;
         }
         let Some(mount) = self.mount_of(&envelope)? else { return Ok(PeerResponse::Ack) };
         match envelope.operation {
-            PeerOperation::Open { key, span, attributes, share } => {
-                self.rules.charge_to(&Path::new(envelope.mount, key.clone()), share.as_deref());
-                let intent = OpenIntent {
-                    attributes: attributes.then_some(MissingAttributes::Checksums),
-                    span: Some(span),
-                    from_store: true,
-                    ..OpenIntent::STAT
-                };
-                self.opener.open_for_peer(&mount, key, intent).await
+            PeerOperation::Open { key, span, attributes, share, age_max } => {
+                let path = Path::new(envelope.mount, key);
+                self.rules.charge_to(&path, share.as_deref());
+                self.open_for_peer((&mount, path), (span, attributes), age_max).await
             }
             PeerOperation::CachedVersion { key } => {
                 let path = Path::new(envelope.mount, key);
@@ -46,6 +75,7 @@ impl PeerService for Worker {
             PeerOperation::LoadFirst { key, share } => {
                 let path = Path::new(envelope.mount.clone(), key);
                 self.rules.charge_to(&path, share.as_deref());
+                self.pin_sweeper.record_fetch(&path);
                 let (status, reply) = self.loader.load_first_locally(&mount, path).await?;
                 Ok(PeerResponse::LoadedFirst(status, reply))
             }
@@ -87,30 +117,28 @@ impl PeerService for Worker {
         }
     }
 
-    fn cached_prefix(&self, request: &PieceRequest) -> Result<(u64, u64)> {
-        let content = self.mounts.content_of(request)?;
-        self.rules.charge_to(&request.path, request.share.as_deref());
-        let cached = self.pages.cached_prefix(content, request.range);
-        Ok((cached.cached, cached.missing))
+    /// Returns a file's metadata from this node's cache if that is recent enough, or else opens it.
+    async fn open_for_peer(
+        &self,
+        (mount, path): (&Arc<Mount>, Path),
+        (span, needs_attributes): (RangeSpec, bool),
+        age_max: Duration,
+    ) -> Result<PeerResponse> {
+        let attributes = needs_attributes.then_some(MissingAttributes::Checksums);
+        let intent =
+            OpenIntent { attributes, span: Some(span), from_store: true, ..OpenIntent::STAT };
+        if let Some((status, age)) = self.opener.cached_for_peer((mount, &path), intent, age_max) {
+            self.revalidator.record(&path, CacheOutcome::Hit, age);
+            return Ok(PeerResponse::Status(Some(status), age));
+        }
+        let (response, outcome) =
+            self.opener.open_for_peer(mount, path.key.clone(), intent).await?;
+        if !age_max.is_zero() {
+            self.revalidator.record(&path, outcome, Duration::ZERO);
+        }
+        Ok(response)
     }
 
-    fn claim(&self, request: &PieceRequest, range: ByteRange) -> Vec<ByteRange> {
-        let content = self.mounts.content_of(request);
-        content.map(|content| self.fetcher.unread.claim(content.id, range)).unwrap_or_default()
-    }
-
-    fn probe_metadata(&self) {
-        // Look up a random key. Real keys are hashes, so this reads a random part of the metadata
-        // database.
-        let mut key = [0; 20];
-        key[..8].copy_from_slice(&Random::new().next().to_le_bytes());
-        // Ignore errors: this probe only detects a hanging disk, and a disk that fails promptly
-        // does not block requests.
-        let _ = self.meta.residency(&key);
-    }
-}
-
-impl Worker {
     /// Returns `None` for a change to a mount that this node does not share. That is acknowledged,
     /// because the writer would repeat it.
     fn mount_of(&self, request: &PeerRequest) -> Result<Option<Arc<Mount>>> {
@@ -176,6 +204,7 @@ impl Worker {
         age: Duration,
         is_handover: bool,
     ) -> Result<LoadReply> {
+        self.pin_sweeper.record_fetch(&path);
         let checked = self.clock.timestamp().before(age);
         let mount = self.mounts.get(&path.mount)?;
         let state = PathState::Present(part.status.clone());

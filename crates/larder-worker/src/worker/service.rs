@@ -5,7 +5,7 @@ use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
+    Attributes, Cause, Extent, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
     UnixMillis,
     attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
@@ -14,16 +14,16 @@ use larder_core::{
 use larder_protocol::wire::{
     dataset::{RoomRequest, RuleReport},
     message::{
-        CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
-        ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
-        ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
-        WorkerReport,
+        CacheOutcome, CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest,
+        LeaveReport, ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply,
+        PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
+        WholeFileRequest, WorkerReport,
     },
     move_lock::{MoveGuard, MoveKind, Rename},
     prefetch::{PrefetchRequest, Prefetched},
     service::{
-        AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
-        StoreService, WriteService,
+        AdminService, ChangeListener, FreshnessService, LoadService, MetadataService,
+        ReadPermissions, ReadService, StoreService, WriteService,
     },
     table::CachePolicy,
     write::{
@@ -36,11 +36,31 @@ use larder_protocol::wire::{
 use super::Worker;
 use crate::Rule;
 
+impl Worker {
+    /// Tells the components that keep metadata fresh of a read. One that has not `opened` its file
+    /// follows a lookup.
+    fn record_read(&self, path: &Path, is_opened: bool, head: &ReadHead) {
+        let is_miss =
+            head.outcome == CacheOutcome::Miss && head.range.is_some_and(|it| it.start == 0);
+        if is_miss {
+            self.pin_sweeper.record_fetch(path);
+        }
+        match is_opened {
+            true => self.revalidator.record(path, head.outcome, head.age),
+            false if is_miss => self.revalidator.record_miss(path),
+            false => {}
+        }
+    }
+}
+
 #[async_trait]
 impl ReadService for Worker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         self.catch_up.wait().await;
-        self.reader.handle_read(request, &self.trees).await
+        let (path, is_opened) = (request.path.clone(), request.pinned.is_none());
+        let reply = self.reader.handle_read(request, &self.trees).await?;
+        self.record_read(&path, is_opened, &reply.head);
+        Ok(reply)
     }
 
     fn record_reads(&self, reads: RepeatedReads) {
@@ -52,7 +72,7 @@ impl ReadService for Worker {
     }
 
     async fn record_whole_file_read(&self, request: WholeFileRequest) -> Result<()> {
-        self.reader.count_whole_read(&request)
+        self.reader.count_whole_read(&request, &self.trees)
     }
 }
 
@@ -60,12 +80,17 @@ impl ReadService for Worker {
 impl MetadataService for Worker {
     async fn stat(&self, request: StatRequest) -> Result<StatReply> {
         self.catch_up.wait().await;
-        self.stats.handle_stat(request).await
+        let path = (!request.now).then(|| request.path.clone());
+        let reply = self.stats.handle_stat(request).await?;
+        path.inspect(|path| self.revalidator.record(path, reply.outcome, reply.age));
+        Ok(reply)
     }
 
     async fn stat_leaf(&self, request: LeafRequest) -> Result<Option<StatReply>> {
         self.catch_up.wait().await;
-        self.leaves.handle_leaf(request).await
+        let path = request.path.clone();
+        let reply = self.leaves.handle_leaf(request).await?;
+        Ok(reply.inspect(|it| self.revalidator.record(&path, it.outcome, it.age)))
     }
 
     async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
@@ -83,6 +108,15 @@ impl MetadataService for Worker {
 
     fn has_page(&self, request: ListRequest, key: &str) -> bool {
         self.mounts.get(&request.mount).is_ok_and(|it| self.lister.has_page(&it, request, key))
+    }
+
+    async fn known_directory(&self, name: &Path) -> Option<Duration> {
+        self.catch_up.wait().await;
+        self.leaves.known_directory(name)
+    }
+
+    fn record_listing(&self, request: &ListRequest) {
+        self.walks.record(request, self.clock.elapsed());
     }
 }
 
@@ -119,11 +153,13 @@ impl FreshnessService for Worker {
 #[async_trait]
 impl LoadService for Worker {
     async fn load(&self, request: LoadRequest) -> Result<LoadReply> {
-        self.loader.handle_load(request).await
+        self.pin_sweeper.record_fetch(&request.path);
+        let cause = if request.predictor.is_some() { Cause::Prefetch } else { Cause::Job };
+        cause.scope(self.loader.handle_load(request)).await
     }
 
     async fn prefetch(&self, request: PrefetchRequest) -> Result<Option<Prefetched>> {
-        self.loader.handle_prefetch(request).await
+        Cause::Prefetch.scope(self.loader.handle_prefetch(request)).await
     }
 
     fn is_unread(&self, fetched: Prefetched) -> bool {
@@ -140,6 +176,10 @@ impl LoadService for Worker {
 
     fn charge(&self, path: Path, key: &str) {
         self.rules.charge_to(&path, Some(key));
+    }
+
+    fn set_read_permissions(&self, permissions: Arc<dyn ReadPermissions>) {
+        self.trees.set_permissions(permissions);
     }
 }
 

@@ -63,7 +63,7 @@ async fn uncached_files_are_not_sampled() {
     for key in ["in", "out"] {
         fixture.put(key, &random_bytes(FILE, 1));
     }
-    let rule = Rule { cache: false, ..Rule::new("/lake/out".parse().unwrap()) };
+    let rule = Rule { cache: Some(false), ..Rule::new("/lake/out".parse().unwrap()) };
     fixture.worker.set_rules(vec![rule]).unwrap();
     for key in ["in", "out", "in"] {
         fixture.read(key, RangeSpec::All).await.unwrap();

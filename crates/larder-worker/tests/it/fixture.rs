@@ -189,6 +189,7 @@ pub(crate) fn record(options: &FixtureOptions) -> MountRecord {
         is_shared: options.is_shared,
         is_writable: options.is_writable,
         stale_if_error: options.stale_if_error,
+        is_requester_paid: false,
         prices: options.prices,
     }
 }

@@ -127,7 +127,7 @@ pub(crate) async fn send(
     operation: PeerOperation,
 ) -> Result<PeerResponse> {
     let (mount, location_id) = (path("").mount, record(&options(HOUR)).location_id());
-    fixture.worker.handle_request(PeerRequest { mount, location_id, operation }).await
+    fixture.worker.handle_request(PeerRequest { mount, location_id, operation, cause: None }).await
 }
 
 pub(crate) async fn tell_of_change(fixture: &WorkerFixture, key: &str) {

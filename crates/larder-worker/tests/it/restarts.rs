@@ -137,10 +137,12 @@ async fn crash_after_a_peer_notification_forces_revalidation() {
         is_shared: true,
         is_writable: false,
         stale_if_error: None,
+        is_requester_paid: false,
         prices: None,
     };
     let request = PeerOperation::Changed(vec![Key::new("other").unwrap()]);
     let envelope = PeerRequest {
+        cause: None,
         mount: path("").mount,
         location_id: record.location_id(),
         operation: request,

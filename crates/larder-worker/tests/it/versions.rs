@@ -60,6 +60,7 @@ fn open(root: &Path, clock: &Clock, faults: Faults) -> Arc<Worker> {
         is_shared: false,
         is_writable: false,
         stale_if_error: None,
+        is_requester_paid: false,
         prices: None,
     };
     let cache = DirectoryOptions { path: root.join("cache"), capacity: ByteSize(1 << 30) };
