@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use larder_core::ByteSize;
+use larder_mounts::FreshnessSetting;
 use larder_settings::HumanDuration;
 
 /// Manage the cache directories of the running server.
@@ -52,7 +53,7 @@ pub(crate) enum RulesCommand {
 /// A rule. Its sizes are for the whole cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RuleArgs {
-    /// The directory. The rule with the longest matching path applies to a file.
+    /// The directory. The settings that are not named come from the rules above it.
     pub(crate) path: String,
     /// The most that the cluster caches of its files, apart from replicas in unused space.
     #[arg(long, value_name = "SIZE")]
@@ -61,12 +62,29 @@ pub(crate) struct RuleArgs {
     #[arg(long, value_name = "SIZE")]
     pub(crate) pin: Option<ByteSize>,
     /// Files of a lower priority are evicted first.
-    #[arg(long, value_parser = ["low", "normal", "high"], default_value = "normal")]
-    pub(crate) priority: String,
+    #[arg(long, value_parser = ["low", "normal", "high"])]
+    pub(crate) priority: Option<String>,
     /// Drop a file this long after it was cached.
     #[arg(long, value_name = "TIME")]
     pub(crate) ttl: Option<HumanDuration>,
     /// Never cache its files.
     #[arg(long)]
     pub(crate) no_cache: bool,
+    #[command(flatten)]
+    pub(crate) metadata: FreshnessArgs,
+    /// Give the settings that are not named their defaults, and count its files against no share.
+    #[arg(long)]
+    pub(crate) no_inherit: bool,
+}
+
+/// The settings of a rule about the metadata of its files.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct FreshnessArgs {
+    /// Set the rule that its files are revalidated after this time, such as 1h: never with
+    /// `immutable`, and at each open with `always`.
+    #[arg(long, value_name = "TIME", help_heading = None::<&str>)]
+    pub(crate) freshness: Option<FreshnessSetting>,
+    /// Set the rule that its files stay readable this much longer while the store is unreachable.
+    #[arg(long, value_name = "TIME", help_heading = None::<&str>)]
+    pub(crate) stale_if_error: Option<HumanDuration>,
 }

@@ -35,6 +35,8 @@ pub(crate) struct LoadArgs {
     /// Load and pin the files only in this zone, instead of in every zone. May be repeated.
     #[arg(long = "zone", value_name = "NAME", help_heading = None::<&str>)]
     pub(crate) zones: Vec<String>,
+    #[command(flatten)]
+    pub(crate) metadata: crate::cache_arguments::FreshnessArgs,
     /// Load the table and end its pin. Its files stay cached until they are evicted.
     #[arg(long, requires = "table", conflicts_with = "pin", help_heading = TABLES)]
     unpin: bool,

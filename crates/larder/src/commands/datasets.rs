@@ -7,13 +7,13 @@ use larder_client::{
     dataset::{DatasetReport, PinReport, RuleReport},
     zone::ZoneReport,
 };
-use larder_control::{DatasetBody, PathBody};
+use larder_control::{DatasetBody, PathBody, StatusDocument};
 use larder_core::ByteSize;
 use larder_worker::RulePath;
 
 use super::{display, history, server};
 use crate::{
-    cache_arguments::RulesCommand,
+    cache_arguments::{FreshnessArgs, RulesCommand},
     exit::CliResult,
     output::{self, Format},
 };
@@ -52,6 +52,13 @@ pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
         format!("to load    {} in {requests}", ByteSize(it.load_bytes)),
     ];
     lines.extend(it.zones.iter().map(describe_zone));
+    if let Some(cost) = &it.revalidation {
+        lines.push(format!(
+            "freshness  {} while all of it is being read",
+            display::daily_cost(cost)
+        ));
+        lines.push(format!("           {}", display::end_of_revalidation(cost)));
+    }
     lines.extend(it.loading.iter().map(|id| format!("loading    job {id}")));
     lines.join("\n")
 }
@@ -78,7 +85,11 @@ pub(super) async fn rules(state: &Path, change: Option<RulesCommand>, format: Fo
                 cache: !it.no_cache,
                 pin_bytes: it.pin.map(|it| it.0),
                 quota_bytes: it.quota.map(|it| it.0),
+                names_priority: it.priority.is_some(),
                 priority: serde_json::from_value(it.priority.into()).unwrap_or_default(),
+                freshness: it.metadata.freshness.map(|it| it.0),
+                stale_if_error_s: it.metadata.stale_if_error.map(|it| it.0.as_secs()),
+                inherits: !it.no_inherit,
                 ttl_s: it.ttl.map(|it| it.0.as_secs()),
                 ..RuleReport::default()
             };
@@ -108,6 +119,26 @@ fn describe_zone(ZoneReport { name, is_reachable, cached, load_bytes }: &ZoneRep
         false => "unreachable".to_owned(),
     };
     format!("zone       '{}': {state}", display::sanitize(name))
+}
+
+/// Sets these settings in the rule for a directory, and keeps its others.
+pub(super) async fn set_freshness(state: &Path, path: &str, settings: FreshnessArgs) -> CliResult {
+    let FreshnessArgs { freshness, stale_if_error } = settings;
+    if freshness.is_none() && stale_if_error.is_none() {
+        return Ok(());
+    }
+    let path = path.parse::<RulePath>()?.to_string();
+    let status: StatusDocument = server::get(state, "/v1/status", &[]).await?;
+    let mut rules = status.workers.into_iter().flat_map(|it| it.rules);
+    let new =
+        || RuleReport { path: path.clone(), cache: true, inherits: true, ..RuleReport::default() };
+    let mut rule = rules.find(|it| it.path == path).unwrap_or_else(new);
+    (rule.resident_bytes, rule.resident_files) = (0, 0);
+    rule.freshness = freshness.map(|it| it.0).or(rule.freshness);
+    rule.stale_if_error_s = stale_if_error.map(|it| it.0.as_secs()).or(rule.stale_if_error_s);
+    server::post::<()>(state, "/v1/rules", &rule).await?;
+    output::message(&format!("larder: set the rule {}", display::rule(&rule)));
+    Ok(())
 }
 
 fn describe_pin(PinReport { path, is_table, bytes, until, zones }: &PinReport) -> String {

@@ -7,6 +7,7 @@ use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use larder_client::message::RuleReport;
 use larder_core::{ByteSize, Freshness, Priority, UnixMillis};
+use larder_protocol::wire::bill::RevalidationCost;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::output::{self, Format};
@@ -64,6 +65,31 @@ pub(super) fn cost(cost: Option<f64>) -> String {
     }
 }
 
+/// Formats what revalidation costs, such as `1920 requests a day, about $0.01 at Amazon's prices`.
+pub(super) fn daily_cost(it: &RevalidationCost) -> String {
+    let price = if it.cost_per_day < 0.01 {
+        "under 0.01".to_owned()
+    } else {
+        format!("{:.2}", it.cost_per_day)
+    };
+    let currency = if it.is_at_default_prices { " USD at Amazon's prices" } else { "" };
+    format!("{} a day, at a cost of {price}{currency}", count(it.requests_per_day, "request"))
+}
+
+/// Returns the advice that ends a cost of revalidation.
+pub(super) fn end_of_revalidation(it: &RevalidationCost) -> String {
+    let path = shell_word(&sanitize(&it.path));
+    format!("if its files never change: larder load {path} --freshness immutable")
+}
+
+/// Quotes `text` for a shell, if that is necessary.
+fn shell_word(text: &str) -> String {
+    match text.chars().all(|it| it.is_ascii_alphanumeric() || "/._-=".contains(it)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 /// Formats a ratio as a percentage, or `-` if it is undefined.
 pub(super) fn percent(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{:.1}%", ratio * 100.0))
@@ -113,6 +139,9 @@ pub(super) fn rule_settings(rule: &RuleReport) -> String {
         rule.ttl_s.map(|ttl| format!("ttl {}", duration(Duration::from_secs(ttl)))),
         size("quota", rule.quota_bytes),
         rule.quota_files.map(|files| format!("quota {}", count(files, "file"))),
+        rule.freshness.map(|it| format!("freshness {}", freshness(it))),
+        rule.stale_if_error_s
+            .map(|it| format!("stale if error {}", duration(Duration::from_secs(it)))),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     if parts.is_empty() { "defaults".to_owned() } else { parts.join(", ") }
@@ -156,8 +185,7 @@ mod tests {
             ttl_s: Some(90),
             quota_bytes: None,
             quota_files: Some(5),
-            resident_bytes: 0,
-            resident_files: 0,
+            ..RuleReport::default()
         };
         assert_eq!(
             rule(&report),

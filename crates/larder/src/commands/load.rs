@@ -11,6 +11,9 @@ use crate::{arguments::Load, exit::CliResult, output::Format, table_arguments::L
 pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> CliResult {
     let (table, pin_seconds) = (options.table(), options.pin_seconds());
     let Load { path, detach, mut choose } = options.job;
+    if !choose.dry_run {
+        super::datasets::set_freshness(state, &path, options.metadata).await?;
+    }
     (choose.table, choose.pin_seconds, choose.share) = (table, pin_seconds, options.key);
     choose.zones = options.zones;
     let (choose, missing) = (&choose, &format!("no files found at or under {path}"));

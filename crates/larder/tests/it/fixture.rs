@@ -72,6 +72,7 @@ impl Fixture {
             is_shared: false,
             is_writable: false,
             stale_if_error: None,
+            is_requester_paid: false,
             prices: None,
         };
         let folder = tempfile::tempdir().unwrap();

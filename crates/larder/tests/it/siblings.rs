@@ -98,7 +98,7 @@ async fn random_or_short_scans_prefetch_little() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_prefetch_when_the_data_could_not_be_reused() {
-    let never = Rule { cache: false, ..Rule::new("/lake/d".parse().unwrap()) };
+    let never = Rule { cache: Some(false), ..Rule::new("/lake/d".parse().unwrap()) };
     for (freshness, rules) in [(Freshness::Always, Vec::new()), (Freshness::default(), vec![never])]
     {
         let fixture = setup(100, freshness, rules);

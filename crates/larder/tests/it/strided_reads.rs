@@ -94,7 +94,7 @@ async fn no_prefetch_when_every_read_revalidates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_prefetch_when_caching_is_disabled() {
-    let never = Rule { cache: false, ..Rule::new("/lake/file".parse().unwrap()) };
+    let never = Rule { cache: Some(false), ..Rule::new("/lake/file".parse().unwrap()) };
     let (fixture, bytes) = setup(64, Freshness::default(), vec![never]).await;
     let offsets: Vec<usize> = (0..20).map(|at| at * 3 * PAGE).collect();
     let (_, requests) = read(&fixture, &bytes, &offsets, PAGE).await;

@@ -59,6 +59,7 @@ fn worker(report: &WorkerReport) -> CliResult {
         Some(disks(&report.disks)),
         Some(mounts(report).to_string()),
         Some(savings(report).to_string()),
+        bill(report),
         (!report.rules.is_empty())
             .then(|| display::rules(&report.rules, "CACHED HERE").to_string()),
     ];
@@ -102,8 +103,16 @@ fn nodes(reports: &[NodeReport]) -> Table {
 /// Builds the table of hit ratios and savings. Shows `-` if nothing has been read yet or no price
 /// is set.
 fn savings(report: &WorkerReport) -> Table {
-    let headers =
-        ["MOUNT", "READS", "HITS", "BYTES HIT", "FETCHED PER MISSED BYTE", "COST", "COST AVOIDED"];
+    let headers = [
+        "MOUNT",
+        "READS",
+        "HITS",
+        "WAITED",
+        "BYTES HIT",
+        "FETCHED PER MISSED BYTE",
+        "COST",
+        "COST AVOIDED",
+    ];
     let mut savings = table(headers);
     for mount in &report.mounts {
         let amplification = mount.read_amplification();
@@ -111,6 +120,9 @@ fn savings(report: &WorkerReport) -> Table {
             mount.record.display_name(),
             mount.reads.to_string(),
             display::percent(mount.hit_ratio_by_requests()),
+            display::percent(
+                (mount.accesses > 0).then(|| mount.accesses_waited as f64 / mount.accesses as f64),
+            ),
             display::percent(mount.hit_ratio_by_bytes()),
             amplification.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}")),
             display::cost(mount.cost),
@@ -118,6 +130,40 @@ fn savings(report: &WorkerReport) -> Table {
         ]);
     }
     savings
+}
+
+/// Formats the store requests by cause, and what prefetching and revalidation have come to.
+fn bill(report: &WorkerReport) -> Option<String> {
+    report.mounts.iter().find(|it| !it.causes.is_empty())?;
+    let mut causes =
+        table(["MOUNT", "CAUSE", "REQUESTS", "OF THOSE AT A LISTING'S PRICE", "BYTES", "COST"]);
+    let mut notes = Vec::new();
+    for mount in &report.mounts {
+        let name = mount.record.display_name();
+        for it in &mount.causes {
+            causes.add_row([
+                name.clone(),
+                it.cause.clone(),
+                it.requests.to_string(),
+                it.lists.to_string(),
+                ByteSize(it.read_bytes).to_string(),
+                display::cost(it.cost),
+            ]);
+        }
+        notes.extend(mount.revalidation.iter().map(|it| {
+            format!(
+                "revalidating {name}: {}; {}",
+                display::daily_cost(it),
+                display::end_of_revalidation(it)
+            )
+        }));
+    }
+    if report.prefetched_bytes > 0 {
+        let (all, unread) =
+            (ByteSize(report.prefetched_bytes), ByteSize(report.prefetched_unread_bytes));
+        notes.push(format!("prefetched: {all}, of which nobody has read {unread}"));
+    }
+    Some([causes.to_string()].into_iter().chain(notes).collect::<Vec<_>>().join("\n"))
 }
 
 /// Formats the table of cache directories.

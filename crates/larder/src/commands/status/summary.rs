@@ -78,6 +78,11 @@ fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String;
         let (memory, budget) = (ByteSize(it.memory_used_bytes), ByteSize(it.memory_budget_bytes));
         ("cache", format!("{used} of {capacity} used; memory {memory} of {budget}"))
     }));
+    let costs = worker.iter().flat_map(|it| &it.mounts).filter_map(|it| it.revalidation.as_ref());
+    if let Some(cost) = costs.max_by_key(|it| it.requests_per_day) {
+        facts.push(("freshness", display::daily_cost(cost)));
+        facts.push(("", display::end_of_revalidation(cost)));
+    }
     let pending = status.waiting.as_ref().filter(|it| it.files.count + it.uploads.count > 0);
     if let Some(waiting) = pending {
         let kinds = [(waiting.files.count, "file"), (waiting.uploads.count, "multipart upload")];
