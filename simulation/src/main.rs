@@ -16,7 +16,9 @@
 //! | `world`, `history` | time, events and links; what has happened |
 //! | `scale` | counts the messages in a large cluster without faults |
 
+mod cache;
 mod check;
+mod direct;
 mod entropy;
 mod excuses;
 mod faults;
@@ -51,6 +53,10 @@ struct Arguments {
     /// Instead, count the messages for each request in a healthy cluster of this many nodes.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     messages: Option<u16>,
+    /// Instead, run this many days of several teams on a full cache, and compare their waits and
+    /// bills with those of an LRU cache and of no cache.
+    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u64).range(1..))]
+    cache: Option<u64>,
     #[command(flatten)]
     seeds: Seeds,
 }
@@ -60,6 +66,9 @@ fn main() -> ExitCode {
     if let Some(nodes) = arguments.messages {
         scale::run(nodes.into(), run::temporary_directory().path());
         return ExitCode::SUCCESS;
+    }
+    if let Some(days) = arguments.cache {
+        return arguments.seeds.run("mixes", |seed| cache::run(seed, days));
     }
     match arguments.seed {
         Some(seed) if replay(seed, arguments.trace) => ExitCode::SUCCESS,

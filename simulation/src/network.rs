@@ -292,6 +292,8 @@ pub(crate) async fn serve_piece(endpoint: Endpoint, request: PieceRequest) -> Re
         let reading = endpoint.files.read(&Caller::node(), &request.path, options).await?;
         chunks = reading.into_stream().try_collect().await?;
     }
-    let parts = stream::iter(chunks).map(|bytes| Ok(PiecePart::Bytes(bytes))).boxed();
+    let unread = endpoint.worker.claim(&request, range).into_iter().map(PiecePart::Unread);
+    let parts = unread.chain(chunks.into_iter().map(PiecePart::Bytes));
+    let parts = stream::iter(parts.map(Ok)).boxed();
     Ok(PieceReply { length: range.length(), cached, missing, parts })
 }

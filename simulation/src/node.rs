@@ -16,7 +16,10 @@ use larder_core::{ByteSize, Clock, Freshness, MemoryBudget, Metrics, StoreKind, 
 use larder_pages::{DirectoryOptions, PageStoreOptions};
 use larder_protocol::{
     mounts::MountRecord,
-    wire::{peer::Peers, service::Services},
+    wire::{
+        peer::Peers,
+        service::{LoadService, ReadPermissions, Services},
+    },
 };
 use larder_ufs::{UnderStorage, mount::MountedStore};
 use larder_worker::{OpenedMount, Worker, WorkerParts};
@@ -90,16 +93,28 @@ impl Node {
     }
 }
 
-/// Opens a worker and its client on the current runtime.
+/// Opens a worker and its client on the current runtime, and starts its background task.
 pub(crate) fn open_node(
-    (node, directory): (NodeIndex, &Path),
+    place: (NodeIndex, &Path),
+    store: (Arc<dyn UnderStorage>, Option<Freshness>),
+    peers: Arc<dyn Peers>,
+    clock: &Clock,
+) -> Endpoint {
+    let endpoint = open_idle_node((place, ByteSize(64 << 20)), store, peers, clock);
+    tokio::spawn(endpoint.worker.keep_peers_consistent());
+    endpoint
+}
+
+/// Opens a node with a cache of this capacity. It takes no step of the clock for a freeze.
+pub(crate) fn open_idle_node(
+    ((node, directory), capacity): ((NodeIndex, &Path), ByteSize),
     (storage, freshness): (Arc<dyn UnderStorage>, Option<Freshness>),
     peers: Arc<dyn Peers>,
     clock: &Clock,
 ) -> Endpoint {
     let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
     let (record, storage) = (mount_record(freshness), MountedStore::bare(storage));
-    let cache = DirectoryOptions { path: directory.join("cache"), capacity: ByteSize(64 << 20) };
+    let cache = DirectoryOptions { path: directory.join("cache"), capacity };
     let worker = Worker::open(WorkerParts {
         id: id(node),
         metadata: directory.join("meta"),
@@ -112,7 +127,7 @@ pub(crate) fn open_node(
     })
     .expect("the node's directories are usable");
     worker.set_peers(peers);
-    tokio::spawn(worker.keep_peers_consistent());
+    worker.set_read_permissions(Arc::new(EveryKeyMayRead));
     let files = Filesystem::new(FilesystemParts {
         mounts: vec![record],
         worker: Services::of(&worker),
@@ -122,6 +137,16 @@ pub(crate) fn open_node(
         metrics,
     });
     Endpoint { runtime: Handle::current(), worker, files }
+}
+
+/// The simulations name keys, but have no policies for them.
+#[derive(Debug)]
+struct EveryKeyMayRead;
+
+impl ReadPermissions for EveryKeyMayRead {
+    fn may_read(&self, _key: &str, _path: &larder_core::Path) -> bool {
+        true
+    }
 }
 
 /// Queues a task that occupies the blocking thread, opens the `previous` gate, and waits until the
@@ -145,11 +170,12 @@ fn mount_record(freshness: Option<Freshness>) -> MountRecord {
         endpoint: None,
         freshness: freshness.unwrap_or_default(),
         is_freshness_chosen: freshness.is_some(),
-        kind: StoreKind::default(),
+        kind: StoreKind::Objects,
         store_decides: None,
         is_shared: true,
         is_writable: true,
         stale_if_error: None,
+        is_requester_paid: false,
         prices: None,
     }
 }

@@ -6,28 +6,17 @@
 
 use std::{
     path::Path,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use larder_async_trait::async_trait;
-use larder_core::{Clock, Random, RangeSpec, Result};
+use larder_core::{Clock, Random, RangeSpec};
 use larder_doubles::MemoryStore;
-use larder_protocol::{
-    member::{Member, WorkerId},
-    ring::{Ring, Slot},
-    wire::peer::{
-        NodeReport, PeerRequest, PeerResponse, PeerService, Peers, PieceReply, PieceRequest,
-    },
-};
 use tokio::{runtime::Builder, sync::Notify};
 
 use crate::{
+    direct::Cluster,
     history::Operation,
-    network::{Endpoint, id, serve_piece},
     node::open_node,
     store::content,
     workload::{key, perform},
@@ -40,20 +29,6 @@ const REQUESTS: u64 = 500;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Shorter than a freeze.
 const TICK: Duration = Duration::from_millis(200);
-
-/// What the nodes share.
-struct Cluster {
-    endpoints: OnceLock<Vec<Endpoint>>,
-    ring: Ring,
-    size: usize,
-    messages: AtomicU64,
-}
-
-/// One node's connection to the others.
-struct Link {
-    cluster: Arc<Cluster>,
-    id: WorkerId,
-}
 
 /// A kind of request: its description, and the steps of the `n`th.
 type Kind = (&'static str, fn(u64) -> Vec<(Operation, String)>);
@@ -86,9 +61,7 @@ pub(crate) fn run(size: usize, directory: &Path) {
         Builder::new_current_thread().on_thread_park(move || on_park.notify_one()).build();
     let (runtime, clock) = (runtime.expect("it has no I/O"), Clock::manual(START));
     let store = Arc::new(MemoryStore::new("lake", clock.clone()));
-    let member = |node| Member { id: id(node), weight: 1, ..Member::default() };
-    let ring = Ring::new(&(0..size).map(member).collect::<Vec<_>>());
-    let cluster = Arc::new(Cluster { endpoints: OnceLock::new(), ring, size, messages: 0.into() });
+    let cluster = Cluster::new(size);
     let pass = async |time| {
         clock.advance(time);
         is_idle.notified().await;
@@ -96,9 +69,8 @@ pub(crate) fn run(size: usize, directory: &Path) {
     };
     runtime.block_on(async {
         let open = |node: usize| {
-            let link = Arc::new(Link { cluster: Arc::clone(&cluster), id: id(node) });
             let directory = directory.join(node.to_string());
-            open_node((node, &directory), (store.clone(), None), link, &clock)
+            open_node((node, &directory), (store.clone(), None), cluster.link(node), &clock)
         };
         let nodes = cluster.endpoints.get_or_init(|| (0..size).map(open).collect());
         // Until all have registered.
@@ -133,54 +105,4 @@ pub(crate) fn run(size: usize, directory: &Path) {
     });
     // The process ends now, which is faster than closing the stores.
     std::mem::forget(runtime);
-}
-
-impl Link {
-    fn send_to(&self, node: WorkerId) -> &Endpoint {
-        self.cluster.messages.fetch_add(1, Relaxed);
-        &self.cluster.endpoints.get().expect("all nodes have started")[node.0 as usize - 1]
-    }
-}
-
-#[async_trait]
-impl Peers for Link {
-    fn owner(&self, slot: Slot) -> Option<WorkerId> {
-        Some(self.cluster.ring.owners(slot)[0]).filter(|owner| *owner != self.id)
-    }
-
-    fn holders(&self, slot: Slot) -> Vec<WorkerId> {
-        self.cluster.ring.owners(slot).iter().copied().filter(|it| *it != self.id).collect()
-    }
-
-    fn successor(&self, _slot: Slot) -> Option<WorkerId> {
-        None
-    }
-
-    async fn read(&self, node: WorkerId, request: PieceRequest) -> Result<PieceReply> {
-        serve_piece(self.send_to(node).clone(), request).await
-    }
-
-    async fn send_request(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse> {
-        self.send_to(node).worker.handle_request(request).await
-    }
-
-    fn others(&self) -> Vec<WorkerId> {
-        (0..self.cluster.size).map(id).filter(|it| *it != self.id).collect()
-    }
-
-    fn reachable(&self) -> Vec<WorkerId> {
-        self.others()
-    }
-
-    async fn leave(&self) {}
-
-    fn report(&self) -> Vec<NodeReport> {
-        Vec::new()
-    }
-}
-
-impl std::fmt::Debug for Link {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", self.id)
-    }
 }

@@ -39,7 +39,7 @@ pub(crate) fn key(name: &str) -> Key {
     Key::new(name).expect("the key is valid")
 }
 
-fn path(name: &str) -> Path {
+pub(crate) fn path(name: &str) -> Path {
     Path::new(mount_name(), key(name))
 }
 

@@ -313,6 +313,7 @@ impl Server {
             is_shared: true,
             is_writable: true,
             stale_if_error: None,
+            is_requester_paid: false,
             prices: None,
         };
         let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
