@@ -50,15 +50,6 @@ pub enum AccessKind {
     Peek,
 }
 
-/// Why data is cached for later reads, which decides what it displaces and for how long.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LoadKind {
-    /// A user has asked for it. It is evicted last.
-    Requested,
-    /// An epoch is expected to read it. It stays until its first read.
-    Predicted,
-}
-
 /// Identifies one backing file. A content that is removed and cached again gets a new incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Incarnation(pub(crate) u64);

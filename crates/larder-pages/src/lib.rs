@@ -45,10 +45,10 @@ pub use catalogue::{
     directory::{DrainState, ScrubProgress},
     replicas::CachedPrefix,
 };
-pub use content::{AccessKind, LoadKind, Ownership};
+pub use content::{AccessKind, Ownership};
 pub use curve::{AccountCurve, MissRatioCurve, MissRatioSampler, SCALES, SegmentRead};
 pub use disks::{DIRECTORIES_MAX, dry_run::check_directories};
-pub use evict::CacheSimulation;
+pub use evict::{CacheSimulation, LoadKind};
 pub use index::{IndexKey, RecordIndex};
 pub use maintenance::inventory::UnaccountedDirectory;
 pub use options::{DirectoryOptions, PageStoreOptions, ScrubOptions};

@@ -25,8 +25,9 @@ use crate::{
         directory::ScrubProgress,
         replicas::{self, CachedPrefix},
     },
-    content::{AccessKind, LoadKind, Ownership},
+    content::{AccessKind, Ownership},
     disks::disk::ShutdownState,
+    evict::LoadKind,
     fill::{self, CloseMode, OnIdle, PutCallback, QueuedPage},
     lookup,
     maintenance::{

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The ghost table: fingerprints and read counts of recently evicted entries.
 //!
-//! The table is eight-way set-associative and replaces the oldest entry in a bucket. Each slot takes
+//! The table is eight-way set-associative and replaces the oldest entry in a bucket. A slot takes
 //! 8 bytes. A fingerprint collision only makes a section inherit another's read count and stay
 //! cached slightly too long.
 //!

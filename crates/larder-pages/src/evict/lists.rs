@@ -5,6 +5,15 @@ use super::{frequency::Frequency, nodes::QueueNodes};
 
 pub(super) const NONE: u32 = u32::MAX;
 
+/// Why data is cached for later reads, which decides what it displaces and for how long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoadKind {
+    /// A user has asked for it. It is evicted last.
+    Requested,
+    /// An epoch is expected to read it. It stays until its first read.
+    Predicted,
+}
+
 /// The list that a node is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum QueueKind {

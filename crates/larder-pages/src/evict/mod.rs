@@ -3,8 +3,8 @@
 //! promoted from there to the *main area*. Entries are weighted by size, and the promotion rule
 //! adapts to the workload.
 //!
-//! The policy uses no I/O or lock, and is told the time, so a simulator can drive it with a trace. Each directory
-//! has its own set of queues, called a *lane*.
+//! The policy uses no I/O or lock, and is told the time, so a simulator can drive it with a
+//! trace. Each directory has its own set of queues, called a *lane*.
 //!
 //! - `policy` is the entry point.
 //! - `queues` moves entries between the `lists` of one lane, and states what holds under all rules.
@@ -33,6 +33,7 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 
+pub use lists::LoadKind;
 use name_hasher::NameHasher;
 pub(crate) use nodes::{GROUP, NodeId};
 pub(crate) use policy::{Admission, EvictionPolicy, LaneIndex};

@@ -5,13 +5,13 @@
 use std::{ops::Range, time::Duration};
 
 use super::{
-    lists::Hour,
+    lists::{Hour, LoadKind},
     nodes::{NodeId, QueueNodes},
     queues::LaneQueues,
     rule::RULES,
     selector::RuleSelector,
 };
-use crate::{content::LoadKind, disks::DIRECTORIES_MAX};
+use crate::disks::DIRECTORIES_MAX;
 
 /// Identifies a lane (one set of eviction queues). An index below `DIRECTORIES_MAX` also identifies
 /// a cache directory; higher indexes are the per-class lanes within a directory.

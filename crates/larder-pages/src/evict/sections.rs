@@ -10,11 +10,8 @@ use std::ops::Range;
 
 use larder_core::SEGMENT_PAGES;
 
-use super::{Admission, EvictionPolicy, LaneIndex, NodeId};
-use crate::{
-    content::LoadKind,
-    page_set::{BLOCK, PageSet},
-};
+use super::{Admission, EvictionPolicy, LaneIndex, NodeId, lists::LoadKind};
+use crate::page_set::{BLOCK, PageSet};
 
 /// Number of pages per section.
 pub(crate) const SECTION_PAGES: u32 = 32;

@@ -7,7 +7,7 @@ use std::{collections::HashMap, ops::Range, time::Duration};
 use larder_core::Random;
 
 use super::{Admission, CacheSimulation, EvictionPolicy, LaneIndex, NodeId};
-use crate::content::LoadKind;
+use crate::LoadKind;
 
 const LANE: LaneIndex = LaneIndex(0);
 const WEIGHT: u64 = 1 << 20;
