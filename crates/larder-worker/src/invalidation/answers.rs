@@ -127,7 +127,11 @@ impl Invalidator {
         for (directory, received) in self.listings.new_prefixes(&key, &listed.page) {
             timeline.record_empty(directory, received);
         }
-        self.listings.insert(key, CachedListing { received: now, is_current, ..listed.clone() });
+        let listed = CachedListing { received: now, is_current, ..listed.clone() };
+        if is_current {
+            self.listings.renew_directories(&key, &listed);
+        }
+        self.listings.insert(key, listed);
         is_current
     }
 

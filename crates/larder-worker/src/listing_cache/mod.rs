@@ -2,8 +2,10 @@
 //! In-memory state of directory listings. This module does no I/O.
 //!
 //! - `pages` caches listing pages.
+//! - `flat` compares the page of a directory with a flat listing that includes it.
 //! - `served` tracks the file versions that cached pages have shown to query planners.
 
+mod flat;
 mod pages;
 mod served;
 mod state;

@@ -284,6 +284,30 @@ impl ListingCache {
         })
     }
 
+    /// Renews the cached listings of the directories that a current, flat page shows unchanged.
+    pub(crate) fn renew_directories(&self, (generation, request): &ListKey, flat: &CachedListing) {
+        let (Some(last), None) = (flat.page.last(), &request.delimiter) else { return };
+        let first = request.prefix.as_str().max(&flat.coverage.after);
+        if flat.coverage.is_start_unknown || first > last {
+            return;
+        }
+        let (by_prefix, mount) = (self.by_prefix.lock(), &request.mount);
+        let within = by_prefix.cached.range(index_key(mount, first)..=index_key(mount, last));
+        for key in within.flat_map(|(_, keys)| keys).filter(|key| key.0 == *generation) {
+            let ListRequest { prefix, delimiter, start, .. } = &key.1;
+            if (delimiter.as_deref(), start) == (Some("/"), &ListStart::Beginning)
+                && let Some(listed) = self.pages.peek(key)
+                && listed.is_current
+                && listed.sent < flat.sent
+                && super::flat::confirms(flat, prefix, &listed.page)
+            {
+                let CachedListing { sent, received, complete_at, .. } = *flat;
+                self.pages
+                    .insert(key.clone(), CachedListing { sent, received, complete_at, ..listed });
+            }
+        }
+    }
+
     pub(crate) fn remove(&self, key: &ListKey) {
         self.pages.remove(key);
     }
