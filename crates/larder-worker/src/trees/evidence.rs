@@ -28,7 +28,7 @@ const FILES_PER_READ_MAX: u64 = 64;
 /// The reads that allow one listing page, while a tree's size is unknown.
 const READS_PER_PAGE: u64 = 8;
 /// Loading pauses while fewer than a quarter of the expected hits occur, once this many were due.
-const EXPECTED_HITS_MIN: f64 = 16.0;
+const EXPECTED_HITS_MIN: f64 = 8.0;
 /// A tree is forgotten after this long without a read.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of directories, and of those with a run.

@@ -7,7 +7,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `prefetcher` | decides which reads count, and starts a `run` for each tree with enough of them |
+//! | `prefetcher` | decides which reads count, and starts a `run` for each tree with enough |
 //! | `evidence` | counts the reads of each reader, and says how much they justify |
 //! | `sample` | the order and the kinds of the latest files that were read |
 //! | `run` | waits for evidence, and loads files within its bounds |

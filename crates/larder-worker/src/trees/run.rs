@@ -119,7 +119,7 @@ impl TreeRun {
             || !(record.is_requester_paid || record.prices.is_some_and(|it| it.per_gib > 0.0))
     }
 
-    /// Returns whether loading a listed file would be charged as a retrieval, without a rule's leave.
+    /// Returns whether loading a listed file would incur a retrieval fee that no rule allows.
     pub(super) fn is_charged(&self, entry: &ListEntry) -> bool {
         !self.is_requested && entry.charges_for_retrieval()
     }

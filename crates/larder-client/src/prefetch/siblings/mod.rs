@@ -230,6 +230,8 @@ impl TrackedDirectory {
             name.is_some_and(names::is_valid_name)
         };
         let entries = self.pages.iter().flat_map(|seen| &seen.page.entries);
+        // Reading a file ahead is a bet, which must not incur a retrieval fee.
+        let entries = entries.filter(|entry| !entry.charges_for_retrieval());
         let files = entries.filter(|entry| is_shown(&entry.key)).map(|entry| {
             let path = Path::new(self.path.mount.clone(), entry.key.clone());
             let number = names::inode_number(&path, &entry.status);
