@@ -40,6 +40,12 @@ fn a_request_costs_as_many_messages_in_a_cluster_of_five_times_the_size() {
     assert!(small.iter().zip(&large).all(|it| *it.1 <= 1.5 * it.0), "{small:?} and {large:?}");
 }
 
+#[test]
+fn days_in_a_full_cache_beat_lru_and_the_direct_bill() {
+    let output = simulate(&["--cache", "2", "--first", "1", "--count", "1"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
 fn assert_mount_passes(arguments: &[&str]) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate-mount"));
     let output = command.args(arguments).output().expect("it starts");

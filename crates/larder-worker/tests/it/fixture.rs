@@ -100,6 +100,21 @@ impl WorkerFixture {
         self.store.memory.put(&Key::new(key).unwrap(), bytes.to_vec())
     }
 
+    /// Advances the clock until `work` has ended.
+    pub(crate) async fn with_running_clock<T>(&self, work: impl Future<Output = T>) -> T {
+        let ticking = async {
+            loop {
+                tokio::task::yield_now().await;
+                self.clock.advance(Duration::from_millis(100));
+            }
+        };
+        tokio::select! {
+            biased;
+            result = work => result,
+            () = ticking => unreachable!("the clock never stops"),
+        }
+    }
+
     pub(crate) async fn read(&self, key: &str, span: RangeSpec) -> Result<(ReadHead, Vec<u8>)> {
         self.read_with(request(key, span)).await
     }

@@ -78,17 +78,8 @@ async fn unresponsive_owner_is_skipped_after_one_timeout() {
     for key in ["a", "b"] {
         fixture.put(key, &bytes);
     }
-    let waited = async {
-        loop {
-            tokio::task::yield_now().await;
-            fixture.clock.advance(Duration::from_millis(100));
-        }
-    };
     let before = fixture.clock.elapsed();
-    let read = tokio::select! {
-        read = fixture.read("a", RangeSpec::All) => read,
-        () = waited => unreachable!("the clock loop never ends"),
-    };
+    let read = fixture.with_running_clock(fixture.read("a", RangeSpec::All)).await;
     assert!(read.unwrap().1 == bytes);
     let time = fixture.clock.elapsed() - before;
     assert!(time >= Duration::from_secs(10) && time < Duration::from_secs(30), "{time:?}");

@@ -221,7 +221,8 @@ async fn report_shows_cache_savings() {
     let warm = mount().await;
     assert_eq!((warm.hit_ratio_by_requests(), warm.hit_ratio_by_bytes()), (Some(1.0), Some(1.0)));
     assert_eq!((warm.cache_read_bytes, warm.avoided_requests), (100_000, 1));
-    assert_eq!(warm.cost_avoided, Some(100_001.0), "each request and each byte costs one");
+    // Each request and each byte costs one, and the load is an expense.
+    assert_eq!(warm.cost_avoided, Some(100_001.0 - 400_001.0));
     let request = StatRequest::new(path("whole"));
     fixture.worker.stat(request).await.unwrap();
     assert_eq!(mount().await.avoided_requests, 2, "a stat hit also avoids a request");

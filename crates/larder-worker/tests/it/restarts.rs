@@ -153,7 +153,7 @@ async fn crash_after_a_peer_notification_forces_revalidation() {
     assert_changes_visible(&fixture).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn shared_mount_is_revalidated_once_after_a_restart() {
     for (freshness, trusted) in [(HOUR, false), (Freshness::Immutable, true)] {
         let options = || FixtureOptions { freshness, is_shared: true, ..FixtureOptions::default() };
@@ -163,7 +163,8 @@ async fn shared_mount_is_revalidated_once_after_a_restart() {
         assert!(is_trusted(&fixture).await, "the node has no peers");
         let fixture = restart(fixture, options, ExitKind::Stop);
         fixture.worker.set_peers(Arc::new(HungPeer));
-        assert_eq!(is_trusted(&fixture).await, trusted, "{freshness:?}");
+        let first = fixture.with_running_clock(is_trusted(&fixture)).await;
+        assert_eq!(first, trusted, "{freshness:?}");
         assert!(is_trusted(&fixture).await);
     }
 }
