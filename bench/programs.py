@@ -12,12 +12,15 @@ import sys
 import sysconfig
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from multiprocessing import Pool
 from pathlib import Path
 
 PACKAGES = ["boto3", "botocore", "dateutil", "jmespath", "pip", "s3transfer", "urllib3"]
 MIB, LARGE_MIB = 1 << 20, 512
+# Half the latency of a distant store, in seconds.
+WAIT_MIN = 0.01
 
 
 @contextmanager
@@ -107,6 +110,36 @@ def epoch(top: Path, limit: str) -> None:
         print(count / (time.perf_counter() - start))
 
 
+def walk(top: Path, output: str) -> None:
+    with timed():
+        Path(output).write_text("\n".join(files_below(top)))
+
+
+def paced_epoch(paths: Path, pause: str) -> None:
+    """Prints the percentage of reads that waited for the store."""
+
+    def has_waited(path: str) -> bool:
+        start = time.perf_counter()
+        assert read_file(path) > 0
+        elapsed = time.perf_counter() - start
+        time.sleep(float(pause))
+        return elapsed >= WAIT_MIN
+
+    files = paths.read_text().splitlines()
+    random.Random(7).shuffle(files)
+    with ThreadPoolExecutor(4) as pool:
+        print(100 * sum(pool.map(has_waited, files)) / len(files))
+
+
+def read_headers(top: Path, length: str) -> None:
+    files = files_below(top)
+    random.Random(7).shuffle(files)
+    with timed():
+        for path in files:
+            with open(path, "rb", 0) as file:
+                assert len(file.read(int(length))) == int(length)
+
+
 def import_tree(top: Path) -> None:
     command = [sys.executable, "-BS", "-c", "import boto3, pip._internal.commands.install"]
     with timed():
@@ -115,4 +148,5 @@ def import_tree(top: Path) -> None:
 
 if __name__ == "__main__":
     workloads: list[Callable[..., None]] = [make_tree, unpack, stat_tree, read_tree, save, read_large, epoch, import_tree]
+    workloads += [walk, paced_epoch, read_headers]
     {it.__name__: it for it in workloads}[sys.argv[1]](Path(sys.argv[2]), *sys.argv[3:])

@@ -10,8 +10,8 @@ use clap::{Parser, Subcommand};
 use larder_bench::{
     load::signing::S3Credentials,
     measure::{
-        access_log, amplification, baseline, cluster, fast_link, first_epoch, fuse_read, growth,
-        jobs, memory, miss, mount, noise, pages, parquet,
+        access_log, amplification, baseline, cluster, fast_link, first_epoch, full_cache,
+        fuse_read, growth, jobs, memory, miss, mount, noise, pages, parquet,
         plan::{Effort, Plan, RealOrigin},
         programs, restart, rights, s3_get, scale, small_files, snapshot, stat, steps, store_proxy,
         streams, tables, training, trees, walk, warm_mount, write,
@@ -30,7 +30,7 @@ struct Arguments {
     /// Path of the `larder` binary to measure.
     #[arg(long, global = true, default_value = "target/release/larder")]
     larder: PathBuf,
-    /// Another `larder` binary to compare with. `programs` and `first-epoch` take several.
+    /// Another `larder` binary to compare with. Some benchmarks take several.
     #[arg(long, global = true)]
     baseline: Vec<PathBuf>,
     /// Also write the results of every round to this JSON file.
@@ -88,6 +88,8 @@ enum Benchmark {
     Programs,
     /// A shuffled epoch and the imports of Python on a cold mount.
     FirstEpoch,
+    /// Default settings and a full cache, after the first minute.
+    FullCache,
     /// Repeated reads on the mount, compared with local files and other mounts.
     WarmMount,
     /// The longest pause that clients see when Larder is killed or restarted.
@@ -172,7 +174,7 @@ fn main() -> ExitCode {
 }
 
 /// The benchmarks in the order that `all` runs them, starting with those of the harness itself.
-const BENCHES: [(Benchmark, Measure); 33] = [
+const BENCHES: [(Benchmark, Measure); 34] = [
     (Benchmark::Noise, noise::measure),
     (Benchmark::StoreProxy, store_proxy::measure),
     (Benchmark::Stat, stat::measure),
@@ -188,6 +190,7 @@ const BENCHES: [(Benchmark, Measure); 33] = [
     (Benchmark::Mount, mount::measure),
     (Benchmark::Programs, programs::measure),
     (Benchmark::FirstEpoch, first_epoch::measure),
+    (Benchmark::FullCache, full_cache::measure),
     (Benchmark::WarmMount, warm_mount::measure),
     (Benchmark::Restart, restart::measure),
     (Benchmark::Miss, miss::measure),
@@ -208,8 +211,14 @@ const BENCHES: [(Benchmark, Measure); 33] = [
     (Benchmark::Training, training::measure),
 ];
 /// The benchmarks that `all` leaves out, because they need further programs or take long.
-const NOT_IN_ALL: [Benchmark; 5] =
-    [Benchmark::Baseline, Benchmark::Jobs, Benchmark::Trees, Benchmark::Training, Benchmark::Scale];
+const NOT_IN_ALL: [Benchmark; 6] = [
+    Benchmark::Baseline,
+    Benchmark::FullCache,
+    Benchmark::Jobs,
+    Benchmark::Trees,
+    Benchmark::Training,
+    Benchmark::Scale,
+];
 
 /// Runs the selected benchmarks. Returns whether every bound is met.
 fn run(arguments: &Arguments) -> Result<bool> {

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod data;
 pub mod fast_link;
 pub mod first_epoch;
+pub mod full_cache;
 pub mod fuse_read;
 pub mod growth;
 pub mod jobs;
