@@ -59,7 +59,7 @@ impl TrafficStats {
 
     pub(crate) fn since(self, earlier: Self) -> Self {
         let change = self.with(earlier, u64::saturating_sub, |one, other| one - other);
-        // Savings can shrink. A cost does so only when a mount is removed, and takes its savings along.
+        // Savings can shrink. A cost does only if a mount is removed, along with its savings.
         if change.cost < 0.0 { Self { cost: 0.0, saved_cost: 0.0, ..change } } else { change }
     }
 

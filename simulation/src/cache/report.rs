@@ -46,7 +46,8 @@ impl Outcome {
 }
 
 pub(super) fn table(results: &[(&str, Outcome)]) -> String {
-    let head = "workload       reads   waited: Larder    LRU   bill: direct  Larder    LRU   Larder's GETs, LISTs";
+    let head = "workload       reads   waited: Larder    LRU   bill: direct  Larder    LRU   \
+                Larder's GETs, LISTs";
     let rows = measured(results).map(|(name, it)| {
         let waits = [it.waits, it.lru.reads].map(|reads| it.percent(reads));
         let costs = [it.larder, it.lru].map(|bill| it.cost_ratio(bill));

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A store that answers after a fixed latency, and bills each top-level directory at Amazon's prices.
+//! A store that has a fixed latency, and bills each top-level directory at Amazon's prices.
 
 use std::{
     collections::BTreeMap,

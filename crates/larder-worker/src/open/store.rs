@@ -118,12 +118,7 @@ impl Opener {
         match (result, before) {
             (Ok(OpenResponse::Status(status)), before) => {
                 let same = inherits || before.is_some_and(|old| old.version == status.version);
-                let same = same || mount.has_index();
-                let outcome = match (same, is_from_cache) {
-                    (_, true) => CacheOutcome::Hit,
-                    (true, false) => CacheOutcome::Revalidated,
-                    (false, false) => CacheOutcome::Miss,
-                };
+                let outcome = status_outcome(same || mount.has_index(), is_from_cache);
                 Ok(ResolvedFile { outcome, ..self.cache_opened(mount, path, status, requested_at) })
             }
             (Ok(OpenResponse::Content(content)), _) => {
@@ -384,6 +379,15 @@ impl Opener {
             },
             _ => Err(error),
         }
+    }
+}
+
+/// Returns the outcome of an open that has got only metadata, from the store or a peer's cache.
+fn status_outcome(is_unchanged: bool, is_from_cache: bool) -> CacheOutcome {
+    match (is_unchanged, is_from_cache) {
+        (_, true) => CacheOutcome::Hit,
+        (true, false) => CacheOutcome::Revalidated,
+        (false, false) => CacheOutcome::Miss,
     }
 }
 

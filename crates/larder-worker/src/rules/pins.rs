@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The pinned files. Those of tables are a set, because a directory would also pin their dead files.
+//! The pinned files. Those of tables are a set, because a directory would pin dead files too.
 //!
 //! All pins share the room for pins, and each directory has its own account in it. A directory may
 //! grow into unused room. Once there is none, the one that has grown most gives way.

@@ -81,7 +81,7 @@ impl LeafResolver {
         optional(self.stats.handle_stat(request).await)
     }
 
-    /// Returns the age of the evidence that `name` is a directory: a fresh entry of a file below it.
+    /// Returns the age of the evidence that `name` is a directory: a fresh file below it.
     pub(crate) fn known_directory(&self, name: &Path) -> Option<Duration> {
         let (mount, now) = (self.mounts.get(&name.mount).ok()?, self.clock.steady());
         if mount.record.kind != StoreKind::Objects {

@@ -83,8 +83,8 @@ fn changed_meanings(config: &Config) -> Vec<String> {
         }
         (!changes.is_empty()).then(|| {
             format!(
-                "rule {} now {}; add `inherit = false` for its meaning in 0.4.0, or `inherit = true` \
-                 to accept this",
+                "rule {} now {}; add `inherit = false` for its meaning in 0.4.0, or \
+                 `inherit = true` to accept this",
                 rule.path,
                 changes.join(", and ")
             )

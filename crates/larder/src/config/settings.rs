@@ -273,7 +273,8 @@ settings! {
         quota_files: Option<u64>,
         /// How [the files of tables](tables.md#freshness) are recognized. `auto` knows the names
         /// that common writers generate. With `iceberg` or `delta`, every name with a UUID counts
-        /// as written once. With `none`, all files have the mount's freshness. The default is `auto`.
+        /// as written once. With `none`, all files have the mount's freshness. The default is
+        /// `auto`.
         table: Option<TableFormat>,
         /// The [freshness](concepts.md#freshness) of these files, in place of the mount's. Listings
         /// and missing names are never cached for longer than on the mount.
