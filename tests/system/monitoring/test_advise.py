@@ -35,7 +35,8 @@ def test_status_and_metrics_tell_what_was_paid_and_what_was_not(origin, bucket, 
     larder.cli("load", "/lake/a")
     loaded = status(larder)
     assert loaded["loaded_bytes"] == len(body)
-    assert (loaded["reads"], loaded["cost_avoided"]) == (0, loaded["avoided_requests"])
+    # Savings are net, so the load's request and its bytes count against them.
+    assert (loaded["reads"], loaded["cost_avoided"]) == (0, loaded["avoided_requests"] - 1 - len(body))
     for _ in range(3):
         assert larder.s3.get_object(Bucket="lake", Key="a")["Body"].read() == body
     told = status(larder)
@@ -47,7 +48,7 @@ def test_status_and_metrics_tell_what_was_paid_and_what_was_not(origin, bucket, 
     )
     assert lists > 0, "what lies below /lake/a/ was asked for"
     assert told["cost"] == told["store_requests"] + 2 * lists + told["store_read_bytes"]
-    assert told["cost_avoided"] == told["avoided_requests"] + 3 * len(body)
+    assert told["cost_avoided"] == told["avoided_requests"] - 1 + 2 * len(body)
     assert larder.metric("larder_store_cost", mount="lake") == told["cost"]
     assert larder.metric("larder_store_cost_avoided", mount="lake") == told["cost_avoided"]
     heads = larder.metric("larder_store_reply_seconds_count", mount="lake")

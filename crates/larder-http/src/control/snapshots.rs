@@ -67,8 +67,9 @@ impl Creation {
     /// Starts the snapshot job and streams its events: findings, heartbeats and finally the result.
     fn events(self) -> impl Stream<Item = SnapshotEvent> {
         let (sender, mut receiver) = mpsc::channel(QUEUED_MAX);
-        TaskKind::Request
-            .spawn(async move { SnapshotEvent::report(self.run(&sender), &sender).await });
+        TaskKind::Request.spawn(async move {
+            SnapshotEvent::report(Box::pin(self.run(&sender)), &sender).await
+        });
         stream::poll_fn(move |context| receiver.poll_recv(context))
     }
 

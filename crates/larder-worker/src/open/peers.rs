@@ -2,7 +2,7 @@
 //! Opens files in a cluster: delegates an open to the node that owns the data, and serves the opens
 //! that peers delegate to this node.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use larder_core::{
     ByteRange, Error, ErrorKind, FileStatus, Key, MissingAttributes, PAGE_SIZE, Path, RangeSpec,
@@ -29,6 +29,9 @@ use crate::{mount::Mount, peers::peer_request};
 /// How long a fetch started by a peer's open request is kept alive while waiting for that peer to
 /// read from it.
 const READER_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// An owner that takes longer to answer an open is assumed to be asking the store.
+const CACHED_ANSWER_WAIT: Duration = Duration::from_millis(20);
 
 /// The least age that cached metadata is given, because an age of zero stands for a new request.
 const CACHED_AGE_MIN: Duration = Duration::from_millis(1);
@@ -76,11 +79,26 @@ impl Opener {
         };
         let response =
             self.router.batcher.open((peers, owner), peer_request(mount, request), describe);
-        // An owner that asks the store says so, except in earlier releases.
-        let _waiting = age_max.is_zero().then(|| request::wait(Wait::Store));
-        match self.router.with_owner_timeout(mount, owner, response).await {
+        match self.answer_of_owner(self.router.with_owner_timeout(mount, owner, response)).await {
             Ok(PeerResponse::Status(status, age)) => OpenStrategy::FromPeer(status, age),
             Ok(_) | Err(_) => OpenStrategy::Status,
+        }
+    }
+
+    /// Awaits the answer to an open. Unless it comes from the owner's cache, the request has waited
+    /// for the store.
+    async fn answer_of_owner(
+        &self,
+        answer: impl Future<Output = Result<PeerResponse>>,
+    ) -> Result<PeerResponse> {
+        let mut answer = pin!(answer);
+        match self.clock.timeout(CACHED_ANSWER_WAIT, &mut answer).await {
+            Some(Ok(cached @ PeerResponse::Status(_, age))) if !age.is_zero() => Ok(cached),
+            Some(fresh) => {
+                let _waited = request::wait(Wait::Store);
+                fresh
+            }
+            None => request::waiting(Wait::Store, answer).await,
         }
     }
 
@@ -94,6 +112,7 @@ impl Opener {
             && let Some((status, age)) =
                 Box::pin(self.router.status_cached_by_owner(mount, path)).await
             && age <= age_max
+            && self.rules.lifetime(mount, path, age).is_some()
             && intent.is_satisfied_by(&status)
         {
             return OpenStrategy::FromPeer(Some(status), age.max(CACHED_AGE_MIN));
@@ -106,15 +125,8 @@ impl Opener {
     fn age_max_at_peer(&self, mount: &Mount, path: &Path) -> Duration {
         let since_change = self.clock.timestamp().since(self.invalidator.last_change(mount, path));
         let lifetime = self.rules.lifetime(mount, path, Duration::ZERO).unwrap_or_default();
-        let age_max = lifetime.min(since_change.saturating_sub(CACHED_AGE_MIN));
-        // A rule's freshness does not apply to older metadata.
-        let limits = [
-            age_max,
-            age_max.min(mount.record.freshness.lifetime(Duration::ZERO).unwrap_or_default()),
-        ];
-        let is_fresh = |age: &Duration| self.rules.lifetime(mount, path, *age).is_some();
         match self.rules.commit_file(mount, path) {
-            None => limits.into_iter().find(is_fresh).unwrap_or_default(),
+            None => lifetime.min(since_change.saturating_sub(CACHED_AGE_MIN)),
             Some(_) => Duration::ZERO,
         }
     }
