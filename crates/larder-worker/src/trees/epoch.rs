@@ -224,5 +224,5 @@ impl Pass {
 }
 
 fn is_shuffled(tree: &Tree) -> bool {
-    !tree.sample.is_ordered()
+    tree.sample.is_shuffled()
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The latest files that were read in a tree, and what they say about the reader. No I/O.
 
-use std::collections::VecDeque;
+use std::{cmp::Ordering, collections::VecDeque};
 
 use larder_core::Key;
 
@@ -44,9 +44,19 @@ impl Sample {
 
     /// Returns whether the reader moves through the keys in ascending order.
     pub(super) fn is_ordered(&self) -> bool {
+        self.moves(Ordering::Greater)
+    }
+
+    /// Returns whether the reader moves through the keys in neither direction.
+    pub(super) fn is_shuffled(&self) -> bool {
+        !self.moves(Ordering::Greater) && !self.moves(Ordering::Less)
+    }
+
+    /// Returns whether nearly all keys compare to earlier ones like this.
+    fn moves(&self, direction: Ordering) -> bool {
         let pairs = || self.latest(FILES_MIN).zip(self.latest(FILES_MIN).skip(ORDER_LAG));
-        let ascending = pairs().filter(|(later, earlier)| later > earlier).count();
-        ascending > 0 && ascending * 8 >= pairs().count() * 7
+        let alike = pairs().filter(|(later, earlier)| later.cmp(earlier) == direction).count();
+        alike > 0 && alike * 8 >= pairs().count() * 7
     }
 
     /// Estimates the size of the tree from the number of its `files` that sort up to `key`.

@@ -69,7 +69,7 @@ fn replay(files: &[Path], trace: &[Path], is_listed: bool) -> (Vec<usize>, usize
             }
             while trees
                 .get(&root)
-                .is_some_and(|it| it.may_load(run.loaded + 1) && !it.sample.is_ordered())
+                .is_some_and(|it| it.may_load(run.loaded + 1) && it.sample.is_shuffled())
                 && let Some(next) = run.rest.clone().next()
             {
                 let is_likely =
@@ -154,6 +154,13 @@ fn loading_stops_if_the_reader_does_not_want_the_loaded_files() {
     let files = tree(20_000, 20_000);
     let (fetched, _) = replay(&files, &shuffled(&files[19_000..], 3), true);
     assert!(fetched[999] < 6_000, "{} files were fetched", fetched[999]);
+}
+
+#[test]
+fn a_reader_in_reverse_order_loads_nothing() {
+    let files = tree(600, 600);
+    let trace: Vec<_> = files.iter().rev().take(60).cloned().collect();
+    assert_eq!(replay(&files, &trace, true).0[59], 60);
 }
 
 #[test]
