@@ -4,22 +4,33 @@
 //! A writable mount lists each directory on a path for its time. In a tree of many small
 //! directories, one flat page then saves a hundred such listings.
 
-use larder_protocol::wire::message::ListPage;
+use larder_protocol::wire::message::{ListPage, ListRequest, ListStart};
 
 use super::CachedListing;
 
-/// Returns whether `flat` has all keys below `directory`, and they are those that `listed` shows.
-pub(super) fn confirms(flat: &CachedListing, directory: &str, listed: &ListPage) -> bool {
-    let (after, end) = (&*flat.coverage.after, flat.coverage.end.as_deref());
-    let is_within = (after.is_empty() || after < directory)
-        && end.is_none_or(|end| end > directory && !end.starts_with(directory));
-    if !is_within || listed.next.is_some() {
+/// Returns whether `flat` shows that the store would still answer `request` with `listed`.
+pub(super) fn confirms(flat: &CachedListing, request: &ListRequest, listed: &ListPage) -> bool {
+    let (directory, after) = (request.prefix.as_str(), &*flat.coverage.after);
+    if request.start != ListStart::Beginning || !after.is_empty() && after >= directory {
         return false;
     }
     let first = flat.page.entries.partition_point(|it| it.key.as_str() < directory);
     let below = flat.page.entries[first..].iter();
+    let mut below = below.take_while(|it| it.key.as_str().starts_with(directory));
+    if request.delimiter.is_none() {
+        // A directory without files of its own has the time of the first key below it.
+        let has_same_first = below.next().is_some_and(|first| listed.entries == [first.clone()]);
+        return request.max == 1
+            && has_same_first
+            && below.next().is_some() == listed.next.is_some();
+    }
+    let end = flat.coverage.end.as_deref();
+    let is_within = end.is_none_or(|end| end > directory && !end.starts_with(directory));
+    if !is_within || listed.next.is_some() || request.delimiter.as_deref() != Some("/") {
+        return false;
+    }
     let (mut files, mut prefixes) = (Vec::new(), Vec::new());
-    for entry in below.take_while(|it| it.key.as_str().starts_with(directory)) {
+    for entry in below {
         let key = entry.key.as_str();
         match key[directory.len()..].find('/') {
             Some(slash) => prefixes.push(&key[..=directory.len() + slash]),

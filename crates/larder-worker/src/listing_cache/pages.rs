@@ -294,12 +294,10 @@ impl ListingCache {
         let (by_prefix, mount) = (self.by_prefix.lock(), &request.mount);
         let within = by_prefix.cached.range(index_key(mount, first)..=index_key(mount, last));
         for key in within.flat_map(|(_, keys)| keys).filter(|key| key.0 == *generation) {
-            let ListRequest { prefix, delimiter, start, .. } = &key.1;
-            if (delimiter.as_deref(), start) == (Some("/"), &ListStart::Beginning)
-                && let Some(listed) = self.pages.peek(key)
+            if let Some(listed) = self.pages.peek(key)
                 && listed.is_current
                 && listed.sent < flat.sent
-                && super::flat::confirms(flat, prefix, &listed.page)
+                && super::flat::confirms(flat, &key.1, &listed.page)
             {
                 let CachedListing { sent, received, complete_at, .. } = *flat;
                 self.pages
