@@ -123,6 +123,40 @@ def test_a_load_sets_the_freshness_of_its_directory(site):
     assert [read(node, it) for it in KEYS[:2]] == [b"written", b"changed"]
 
 
+def test_an_immutable_dataset_costs_no_request_on_any_node_until_it_is_loaded_again(make_cluster, origin, bucket, proxy):
+    for key in KEYS[:40]:
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=b"old")
+    cluster = make_cluster(0)
+    cluster.more = f'freshness = "{FRESHNESS_S}s"'
+    nodes = [cluster.add(), cluster.add()]
+    cluster.agree()
+    nodes[0].cli("load", "/lake/set", "--freshness", "immutable")
+    let_expire()
+    proxy.reset()
+    assert {read(node, it) for node in nodes for it in KEYS[:40]} == {b"old"}
+    assert proxy.requests() == 0
+    for key in KEYS[:20]:
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=b"new")
+    for key in KEYS[20:40]:
+        origin.s3.delete_object(Bucket=bucket, Key=key)
+    nodes[0].cli("load", "/lake/set")
+    let_expire()
+    for node in nodes:
+        assert {read(node, it) for it in KEYS[:20]} == {b"new"}
+        for key in KEYS[20:40]:
+            with pytest.raises(node.s3.exceptions.NoSuchKey):
+                read(node, key)
+
+
+def test_a_load_that_fails_sets_no_rule(site):
+    node = site.node()
+    node.cli("rules", "set", "/lake/set", "--freshness", "5s")
+    before = node.cli("rules").stdout
+    for arguments in (["/lake/typo"], ["/lake/set", "--zone", "nowhere"]):
+        assert node.cli("load", *arguments, "--freshness", "immutable", check=False).returncode != 0
+    assert node.cli("rules").stdout == before
+
+
 def test_a_longer_freshness_does_not_revive_expired_metadata(site):
     node = site.node(freshness=f"{FRESHNESS_S}s")
     assert read(node, KEYS[0]) == KEYS[0].encode()

@@ -83,10 +83,7 @@ impl Jobs {
             jobs.find(|it| matches!(&it.job.work, JobKind::Load { path } if overlaps(path)));
         report.loading = loading.map(|it| it.job.id);
         report.pins = self.pins().into_iter().filter(|it| overlaps(&it.path)).collect();
-        let applies = |it: &RuleReport| {
-            it.path == "/" || it.path.parse().is_ok_and(|it: Path| it.covers(path))
-        };
-        report.rule = filesystem.report().await?.rules.into_iter().rfind(applies);
+        report.rule = self.rule_of(path).await?;
         let MountRecord { prices, kind, .. } = filesystem.mount(&path.mount)?;
         let file = survey.any_file().filter(|_| kind == StoreKind::Objects);
         report.revalidation = file.and_then(|file| {
@@ -101,6 +98,17 @@ impl Jobs {
         report.load_cost =
             prices.map(|it| it.cost(report.load_requests as f64, report.load_bytes as f64));
         Ok(report)
+    }
+
+    /// Returns the nearest rule at or above `path`, with what it inherits unless a pin replaces it.
+    async fn rule_of(&self, path: &Path) -> Result<Option<RuleReport>> {
+        let filesystem = &self.0.filesystem;
+        let applies = |it: &RuleReport| {
+            it.path == "/" || it.path.parse().is_ok_and(|it: Path| it.covers(path))
+        };
+        let stated = filesystem.report().await?.rules.into_iter().rfind(applies);
+        let effective = filesystem.explain(&Caller::larder(), path).await?.rule;
+        Ok(stated.map(|stated| effective.filter(|it| it.path == stated.path).unwrap_or(stated)))
     }
 
     /// Returns the zones of the pins that cover `path`. Empty stands for all zones.
@@ -175,7 +183,7 @@ impl Jobs {
                 continue;
             }
             for spec in self.reloads() {
-                if let Err(error) = self.start(u32::MAX, spec).await {
+                if let Err(error) = self.start_for(u32::MAX, spec, None).await {
                     tracing::warn!(%error, "failed to load pinned files again");
                     due = due.or(error.is_transient().then_some(now + 6 * SETTLING_TIME));
                 }

@@ -87,6 +87,14 @@ impl Jobs {
     /// Starts a job. It is persisted before this returns.
     /// Fails with a one-line message if the job cannot run at all.
     pub async fn start(&self, uid: u32, spec: JobSpec) -> Result<JobReport> {
+        // Users load a directory again because it has changed, which no rule may hide from a node.
+        if let JobKind::Load { path } = &spec.work
+            && let Ok(path) = path.parse()
+            && spec.files.is_none()
+            && !spec.options.is_dry_run
+        {
+            self.0.pins.renew_freshness(&path).await?;
+        }
         self.start_for(uid, spec, None).await
     }
 

@@ -207,6 +207,21 @@ impl Pins {
         self.confirm(&[key_of(path)]).await
     }
 
+    /// Makes every node revalidate, once, the files of the freshness rules that overlap `path`.
+    pub(crate) async fn renew_freshness(&self, path: &Path) -> Result<()> {
+        let overlaps = |rule: &RuleReport| {
+            rule.path.parse().map_or(true, |it| is_within(path, &it) || is_within(&it, path))
+        };
+        let (now, mut keys) = (self.filesystem.clock().now(), Vec::new());
+        for rule in self.rules().into_iter().filter(|it| it.freshness.is_some() && overlaps(it)) {
+            let key = key_of(&rule.path);
+            let renewed = RuleReport { freshness_since: Some(now), ..rule };
+            self.map.edit(&key, Edit::Put(json!(renewed)))?;
+            keys.push(key);
+        }
+        if keys.is_empty() { Ok(()) } else { self.confirm(&keys).await }
+    }
+
     /// Records since when a rule has had its freshness. Setting the same one again changes nothing.
     fn with_freshness_time(&self, rule: &RuleReport) -> RuleReport {
         let same = self

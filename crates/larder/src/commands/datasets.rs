@@ -121,24 +121,49 @@ fn describe_zone(ZoneReport { name, is_reachable, cached, load_bytes }: &ZoneRep
     format!("zone       '{}': {state}", display::sanitize(name))
 }
 
-/// Sets these settings in the rule for a directory, and keeps its others.
-pub(super) async fn set_freshness(state: &Path, path: &str, settings: FreshnessArgs) -> CliResult {
-    let FreshnessArgs { freshness, stale_if_error } = settings;
+/// A rule that a command has changed, and what it was before.
+pub(super) struct RuleChange {
+    path: String,
+    before: Option<RuleReport>,
+}
+
+impl RuleChange {
+    pub(super) async fn undo(self, state: &Path) -> CliResult {
+        let Self { path, before } = self;
+        output::message(&format!(
+            "larder: undid the change to the rule {}",
+            display::sanitize(&path)
+        ));
+        match before {
+            Some(rule) => server::post::<()>(state, "/v1/rules", &rule).await?,
+            None => server::post(state, "/v1/rules/remove", &PathBody { path }).await?,
+        }
+        Ok(())
+    }
+}
+
+/// Sets these settings, if any, in the rule for a directory, and keeps its others.
+pub(super) async fn set_freshness(
+    state: &Path,
+    path: &str,
+    FreshnessArgs { freshness, stale_if_error }: FreshnessArgs,
+) -> CliResult<Option<RuleChange>> {
     if freshness.is_none() && stale_if_error.is_none() {
-        return Ok(());
+        return Ok(None);
     }
     let path = path.parse::<RulePath>()?.to_string();
     let status: StatusDocument = server::get(state, "/v1/status", &[]).await?;
     let mut rules = status.workers.into_iter().flat_map(|it| it.rules);
+    let before = rules.find(|it| it.path == path);
+    let before = before.map(|it| RuleReport { resident_bytes: 0, resident_files: 0, ..it });
     let new =
         || RuleReport { path: path.clone(), cache: true, inherits: true, ..RuleReport::default() };
-    let mut rule = rules.find(|it| it.path == path).unwrap_or_else(new);
-    (rule.resident_bytes, rule.resident_files) = (0, 0);
+    let mut rule = before.clone().unwrap_or_else(new);
     rule.freshness = freshness.map(|it| it.0).or(rule.freshness);
     rule.stale_if_error_s = stale_if_error.map(|it| it.0.as_secs()).or(rule.stale_if_error_s);
     server::post::<()>(state, "/v1/rules", &rule).await?;
     output::message(&format!("larder: set the rule {}", display::rule(&rule)));
-    Ok(())
+    Ok(Some(RuleChange { path, before: before.filter(|it| it.is_cluster_wide) }))
 }
 
 fn describe_pin(PinReport { path, is_table, bytes, until, zones }: &PinReport) -> String {

@@ -142,6 +142,8 @@ pub(super) fn rule_settings(rule: &RuleReport) -> String {
         rule.freshness.map(|it| format!("freshness {}", freshness(it))),
         rule.stale_if_error_s
             .map(|it| format!("stale if error {}", duration(Duration::from_secs(it)))),
+        (!rule.inherits && rule.is_cluster_wide && rule.path.starts_with('/'))
+            .then(|| "inherits nothing".to_owned()),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     if parts.is_empty() { "defaults".to_owned() } else { parts.join(", ") }
