@@ -166,3 +166,14 @@ def test_a_job_and_a_pin_with_zones_open(tmp_path):
         assert [(it["path"], it["zones"]) for it in lines("pins")] == [("/lake/set", ["a"])]
     finally:
         larder.stop()
+
+
+def test_rules_that_inherit_and_set_a_freshness_open(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/rules-2.tar.gz", "-C", tmp_path], check=True)
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {"AWS_EC2_METADATA_DISABLED": "true"})
+    try:
+        larder.start()
+        for path in ("/lake/logs/old", "/lake/logs/old/a"):
+            assert "priority low, quota 9 MiB, freshness 1h 0m, stale if error 1d 0h" in larder.cli("explain", path).stdout
+    finally:
+        larder.stop()
