@@ -41,8 +41,8 @@ fn a_request_costs_as_many_messages_in_a_cluster_of_five_times_the_size() {
 }
 
 #[test]
-fn days_in_a_full_cache_beat_lru_and_the_direct_bill() {
-    let output = simulate(&["--cache", "2", "--first", "1", "--count", "1"]);
+fn one_mix_of_teams_in_a_full_cache_keeps_its_bounds() {
+    let output = simulate(&["--cache", "2", "--first", "0", "--count", "1"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
