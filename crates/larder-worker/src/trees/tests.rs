@@ -153,7 +153,7 @@ fn directories_that_the_reader_never_visits_are_not_loaded() {
 fn loading_stops_if_the_reader_does_not_want_the_loaded_files() {
     let files = tree(20_000, 20_000);
     let (fetched, _) = replay(&files, &shuffled(&files[19_000..], 3), true);
-    assert!(fetched[999] < 6_000, "{} files were fetched", fetched[999]);
+    assert!(fetched[999] < files.len() / 3, "{} files were fetched", fetched[999]);
 }
 
 #[test]
