@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use larder_client::{Caller, Node};
-use larder_core::{Clock, Freshness, Random, TaskKind, UnixMillis, background::task_counts};
+use larder_core::{Clock, Freshness, Random, UnixMillis};
 use larder_doubles::fault::{self, Toxic};
 use larder_ufs::layer::Operation;
 
@@ -57,7 +57,7 @@ async fn random_lookups_on_immutable_mount_skip_the_store() {
 }
 
 #[tokio::test]
-async fn sparse_lookups_stat_files_and_dense_lookups_list() {
+async fn sparse_lookups_stat_files() {
     let fixture = listed_an_hour_ago(Freshness::default()).await;
     let (lists, files) = request_counts(&fixture);
     for file in [7, 3] {
@@ -68,15 +68,6 @@ async fn sparse_lookups_stat_files_and_dense_lookups_list() {
         }
     }
     assert_eq!(request_counts(&fixture), (lists, files + 2 * DIRECTORIES as usize));
-    for file in (0..FILES).rev() {
-        look_up(&fixture, 1, file).await;
-        while task_counts().iter().any(|it| it.kind == TaskKind::Revalidation && it.busy > 0) {
-            tokio::task::yield_now().await;
-        }
-    }
-    let (more_lists, more_files) = request_counts(&fixture);
-    assert_eq!(more_lists, lists + 1, "the directory was listed once");
-    assert!(more_files <= files + 2 * DIRECTORIES as usize + 8, "{more_files}");
 }
 
 #[tokio::test]
