@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.harness import until
+from support.idle import until_idle
 from support.overviews import api, own
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -46,7 +47,12 @@ class Scene:
     def figures(self):
         overview = api(self.first, "overview?seconds=3600", own(self.first))
         rows = {name: sum(it[name] for it in overview["prefixes"]) for name in ("bytes", "missed_bytes")}
-        return Counter({**overview["total"], **rows, "proxy_requests": self.proxy.requests(), "proxy_bytes": self.proxy.bytes()})
+        return Counter({**overview["total"], **rows, "proxy_requests": self.proxy.requests(), "proxy_bytes": self.object_bytes()})
+
+    def object_bytes(self):
+        """What the store has sent apart from listings, by which Larder may revalidate files."""
+        lines = self.proxy.log.read_text().split("\n")[:-1]
+        return self.proxy.bytes() - sum(it["bytes"] for it in map(json.loads, lines) if "list-type=" in it["path"])
 
     def since(self, delivered=None):
         """The figures since the last call. A file on the mount reports its last reads after `close`."""
@@ -146,6 +152,7 @@ def test_read_ahead_on_the_mount_is_no_saving(scene):
     assert (got["hits"], got["saved_bytes"], got["missed_bytes"], got["store_bytes"]) == (0, 0, size, size)
     for key in keys:
         scene.get(scene.last, key)
+    until_idle(*scene.nodes)
     got = scene.since()
     assert (got["hits"], got["saved_bytes"], got["proxy_bytes"]) == (31, size, 0)
 
