@@ -53,6 +53,17 @@ def test_a_shuffled_epoch_is_loaded_ahead_with_one_request_for_each_file(site, f
     assert site.proxy.bytes() < 1.2 * 6000 * len(FILES)
 
 
+def test_a_reader_that_goes_from_package_to_package_gets_the_others(site):
+    packages = {f"lib/{name}": [f"lib/{name}/{it}.py" for it in range(8)] for name in random.Random(4).sample(range(30), 30)}
+    for key in [key for keys in packages.values() for key in keys]:
+        site.put(key, bytes(6000))
+    node = site.node(freshness="10m", writable=False)
+    for package, keys in list(packages.items())[:6]:
+        assert len(os.listdir(node.fuse / "lake" / package)) == 8
+        assert all((node.fuse / "lake" / it).read_bytes() for it in random.Random(5).sample(keys, 8))
+    assert settled(node) >= 24 * 8
+
+
 @pytest.mark.parametrize("readers", [1, 2])
 def test_each_node_loads_its_share_whoever_reads(site, readers):
     nodes = site.cluster()

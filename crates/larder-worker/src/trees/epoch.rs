@@ -13,9 +13,10 @@ use tokio::task::yield_now;
 
 use super::{
     evidence::{Amount, Phase, Positions, Tree},
-    prefetcher::loaded_part,
+    prefetcher::{TreeResources, loaded_part},
     run::{Loads, TreeRun, Wanted},
     sample::FileKinds,
+    surveys::Counted,
 };
 
 /// The unit in which a file takes space in the cache.
@@ -34,8 +35,7 @@ const LEFT_OUT_MAX: usize = 4_096;
 struct Survey {
     /// The files that this node would load.
     likely: Amount,
-    /// The number of all files that it could load.
-    own_files: u64,
+    counted: Counted,
     charged: HashSet<ContentId>,
     /// The subdirectories that were not listed to their end.
     skipped: Vec<Box<str>>,
@@ -54,11 +54,7 @@ impl TreeRun {
     pub(super) async fn load_epoch(&self) -> Option<()> {
         self.wait_for(|it| self.may_bet() && is_shuffled(it)).await?;
         let survey = self.survey().await?;
-        self.with_tree(|it| it.files = survey.likely.files)?;
-        self.wait_for(|it| it.may_load(1) && is_shuffled(it)).await?;
-        if !self.shared.trees.lock().reserve(&self.root, self.room, survey.likely) {
-            return self.with_tree(|it| it.phase = Phase::TooLarge);
-        }
+        self.reserve(survey.likely).await?;
         let (root, Amount { files, bytes }) = (&self.root.path, survey.likely);
         tracing::debug!(%root, files, bytes, "prefetching a tree");
         self.with_tree(|it| it.phase = Phase::Loading)?;
@@ -68,26 +64,42 @@ impl TreeRun {
         self.wait_for(|_| false).await
     }
 
+    /// Waits until the reads justify a bet on the `likely` files, and reserves their room.
+    async fn reserve(&self, likely: Amount) -> Option<()> {
+        self.with_tree(|it| it.files = likely.files)?;
+        self.wait_for(|it| it.may_load(1) && is_shuffled(it)).await?;
+        if self.shared.trees.lock().reserve(&self.root, self.room, likely) {
+            return Some(());
+        }
+        self.with_tree(|it| it.phase = Phase::TooLarge);
+        None
+    }
+
     /// Counts the tree's files, unless the cache can't keep them.
     async fn survey(&self) -> Option<Survey> {
         let (mut walk, mut survey) = (self.walk(), Survey::default());
-        let (mut pages, mut last) = (0, String::new());
+        let TreeResources { surveys, clock, .. } = &*self.shared;
+        let mut earlier = surveys.latest(&self.root, clock.elapsed());
+        let mut pages = 0;
         while survey.likely.fits(self.room) && survey.charged.len() <= CHARGED_MAX {
             if walk.needs_request() {
-                self.wait_for(|it| it.may_list(pages, survey.own_files, &last) && is_shuffled(it))
-                    .await?;
+                let counted = earlier.take().unwrap_or_else(|| survey.counted.clone());
+                self.wait_for(|it| it.may_list(pages, &counted) && is_shuffled(it)).await?;
                 pages += 1;
             }
             let Some(page) = walk.next(&self.shared.lister).await.ok()? else {
                 return Some(survey);
             };
-            page.last().unwrap_or_default().clone_into(&mut last);
+            page.last().unwrap_or_default().clone_into(&mut survey.counted.last);
             match self.unread_directory_of(&page).filter(|_| walk.needs_request()) {
                 Some(directory) => {
                     walk.skip_to(format!("{directory}{}", char::MAX));
                     survey.skipped.push(directory.into());
                 }
                 None => self.count_files(&page, &mut survey)?,
+            }
+            if pages > 0 {
+                surveys.record(&self.root, &survey.counted, clock.elapsed());
             }
             yield_now().await;
         }
@@ -103,28 +115,54 @@ impl TreeRun {
     }
 
     fn count_files(&self, page: &ListPage, survey: &mut Survey) -> Option<()> {
-        let (kinds, mut positions) =
-            (self.with_tree(|it| it.sample.kinds())?, Positions::default());
+        let kinds = self.with_tree(|it| it.sample.kinds())?;
+        let mut positions = Positions::default();
         for entry in &page.entries {
             let (path, length) = (self.path_of(&entry.key), loaded_part(entry.status.length).end);
             if !self.is_own(&path, length) {
                 continue;
             }
-            survey.own_files += 1;
+            survey.counted.files += 1;
             if self.is_charged(entry) {
                 survey.charged.insert(self.mount.content(&entry.key, &entry.status).id);
             } else if kinds.includes(&entry.key, length)
-                && self
-                    .shared
-                    .trees
-                    .lock()
-                    .unlikely_directory(&self.root, &entry.key, &mut positions)
-                    .is_none()
+                && self.unlikely_directory(&entry.key, &mut positions).is_none()
             {
-                survey.likely += Amount { files: 1, bytes: length.next_multiple_of(BLOCK) };
+                survey.likely += space_of(entry.status.length);
             }
         }
         Some(())
+    }
+
+    /// Counts the likely files again, in the cached metadata.
+    async fn recount(&self, survey: &Survey) -> Option<Amount> {
+        let kinds = self.with_tree(|it| it.sample.kinds())?;
+        let mut positions = Positions::default();
+        let mut likely = Amount::default();
+        let mut after = None;
+        while let Some(files) = self.cached_files(&mut after) {
+            for (path, content) in files {
+                if self.is_loadable(&path, content, survey)
+                    && kinds.includes(&path.key, loaded_part(content.length).end)
+                    && self.unlikely_directory(&path.key, &mut positions).is_none()
+                {
+                    likely += space_of(content.length);
+                }
+            }
+            yield_now().await;
+        }
+        Some(likely)
+    }
+
+    fn unlikely_directory<'a>(&self, file: &'a Key, positions: &mut Positions) -> Option<&'a str> {
+        self.shared.trees.lock().unlikely_directory(&self.root, file, positions)
+    }
+
+    /// Returns whether this node may load a file, however likely it is to be read.
+    fn is_loadable(&self, path: &Path, content: FileContent, survey: &Survey) -> bool {
+        self.is_own(path, content.length)
+            && !survey.charged.contains(&content.id)
+            && !survey.skipped.iter().any(|it| path.key.as_str().starts_with(&**it))
     }
 
     async fn load_in_passes(&self, survey: &Survey, loads: &mut Loads) -> Option<()> {
@@ -134,9 +172,9 @@ impl TreeRun {
             && self.shared.lister.fresh_page(&self.mount, root).is_some();
         let mut started = Amount::default();
         loop {
-            let evidence = self.with_tree(|tree| {
+            let reads = self.with_tree(|tree| {
                 tree.left_out = survey.skipped.iter().cloned().collect();
-                tree.evidence()
+                tree.read.files
             })?;
             let (mut pass, mut after) = (Pass::default(), None);
             while let Some(files) = self.cached_files(&mut after) {
@@ -146,9 +184,9 @@ impl TreeRun {
                         continue;
                     }
                     let directory = pass.directory_to_list(&path).filter(|_| lists);
-                    let bytes = loaded_part(content.length).end.next_multiple_of(BLOCK);
-                    started += Amount { files: 1 + u64::from(directory.is_some()), bytes };
-                    // Files that have become likely since the survey must fit too.
+                    started += space_of(content.length);
+                    started.files += u64::from(directory.is_some());
+                    // Files that have become likely since they were counted must fit too.
                     Amount { files: 0, ..started }.fits(self.room).then_some(())?;
                     self.wait_for(|it| it.may_load(started.files) && is_shuffled(it)).await?;
                     self.start_load(Wanted { path, content, is_for_later: true, directory }, loads)
@@ -158,7 +196,11 @@ impl TreeRun {
                 self.wait_for(|_| true).await?;
             }
             pass.has_left_out.then_some(())?;
-            self.wait_for(|it| it.evidence() > evidence + evidence / 8).await?;
+            self.wait_for(|it| it.read.files > reads + reads / 8).await?;
+            let likely = self.recount(survey).await?;
+            if likely.files > self.with_tree(|it| it.files)? {
+                self.reserve(likely).await?;
+            }
         }
     }
 
@@ -182,18 +224,14 @@ impl TreeRun {
         (survey, kinds): (&Survey, &FileKinds),
         pass: &mut Pass,
     ) -> bool {
-        if !self.is_own(path, content.length)
-            || survey.charged.contains(&content.id)
-            || survey.skipped.iter().any(|it| path.key.as_str().starts_with(&**it))
-        {
+        if !self.is_loadable(path, content, survey) {
             return false;
         }
         if !kinds.includes(&path.key, loaded_part(content.length).end) {
             pass.has_left_out = true;
             return false;
         }
-        let unlikely =
-            self.shared.trees.lock().unlikely_directory(&self.root, &path.key, &mut pass.positions);
+        let unlikely = self.unlikely_directory(&path.key, &mut pass.positions);
         if self.shared.has(content) {
             return false;
         }
@@ -221,6 +259,11 @@ impl Pass {
         let key = Key::new(directory).ok().filter(|_| self.neighbours.1 == LISTED_FILES_MIN)?;
         Some(Path::new(file.mount.clone(), key))
     }
+}
+
+/// Returns the space that a loaded file of this length takes in the cache.
+fn space_of(length: u64) -> Amount {
+    Amount { files: 1, bytes: loaded_part(length).end.next_multiple_of(BLOCK) }
 }
 
 fn is_shuffled(tree: &Tree) -> bool {

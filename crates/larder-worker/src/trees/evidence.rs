@@ -18,7 +18,11 @@ use std::{
 use larder_core::{Key, Path, path::directories};
 use tokio::sync::Notify;
 
-use super::sample::Sample;
+use super::{
+    sample::Sample,
+    spread::{Spread, Visit},
+    surveys::Counted,
+};
 use crate::rules::Room;
 
 /// The reads after which a tree is examined.
@@ -78,6 +82,8 @@ pub(super) struct FirstRead {
 pub(super) struct Trees {
     by_root: HashMap<ReaderPath, Tree>,
     runs: usize,
+    /// The number of the latest read.
+    reads: u64,
     /// The room that each tree takes once it is loaded.
     reservations: HashMap<ReaderPath, (Room, Amount)>,
 }
@@ -87,11 +93,9 @@ pub(super) struct Trees {
 pub(super) struct Tree {
     pub(super) read: Amount,
     listed_reads: u64,
-    /// The reads in the subdirectory that has the most.
-    busiest: u64,
-    /// The reads in all subdirectories, and the number of those that have had just one.
-    nested_reads: u64,
-    singletons: u64,
+    /// The number of the first read.
+    first: u64,
+    spread: Spread,
     /// What runs have loaded below the directory.
     loaded: Amount,
     /// The reads that found their file loaded, and how many would have if all files were equally
@@ -133,14 +137,16 @@ impl Trees {
         now: Duration,
     ) -> Vec<ReaderPath> {
         self.make_room();
-        let (mut below, mut due) = (None, Vec::new());
+        self.reads += 1;
+        let mut child = None;
+        let mut due = Vec::new();
         for root in file.ancestors() {
             let tree = self.by_root.entry(root.clone()).or_default();
             if tree.phase == Phase::Unstarted && now > tree.last_read + IDLE_TIME {
                 *tree = Tree::default();
             }
-            tree.count(&file.path.key, read, below, now);
-            below = Some(tree.read.files);
+            tree.count(&file.path.key, read, now);
+            child = Some(tree.visit(self.reads, child));
             match tree.phase {
                 Phase::Unstarted if tree.evidence() >= READS_MIN => due.push(root),
                 _ if tree.serves(&file.path.key) => due.clear(),
@@ -197,6 +203,9 @@ impl Trees {
         let counts = positions.advance(&nested);
         let mut parent = top;
         for (directory, position) in nested.iter().zip(counts) {
+            if parent.spread.is_wandering() {
+                return None;
+            }
             let tree = root.at(directory).and_then(|it| self.get(&it));
             // At the rate of the whole tree, this many files would have had more reads by now.
             let reads = tree.map_or(0, |it| it.read.files);
@@ -205,10 +214,10 @@ impl Trees {
             match tree {
                 _ if is_neglected => return Some(directory),
                 Some(tree) => parent = tree,
-                None => return (!parent.is_spreading()).then_some(directory),
+                None => return (!parent.spread.is_widening()).then_some(directory),
             }
         }
-        let has_only_nested_reads = parent.nested_reads >= READS_MIN.max(parent.read.files);
+        let has_only_nested_reads = parent.spread.reads >= READS_MIN.max(parent.read.files);
         has_only_nested_reads.then(|| directories(file.as_str()).next())?
     }
 
@@ -261,6 +270,12 @@ impl Trees {
         above.any(|it| it.phase == Phase::TooLarge && it.evidence() > 2 * own)
     }
 
+    /// Returns whether the run of a tree above `root` follows its reader in key order.
+    pub(super) fn is_followed_above(&self, root: &ReaderPath) -> bool {
+        let mut above = root.ancestors().filter_map(|it| self.get(&it));
+        above.any(|it| it.phase != Phase::Unstarted && it.sample.is_ordered())
+    }
+
     /// Forgets the directories with the fewest reads, if there are too many.
     fn make_room(&mut self) {
         let (mut reads_min, is_full) = (1, self.by_root.len() >= TREES_MAX);
@@ -272,8 +287,7 @@ impl Trees {
 }
 
 impl Tree {
-    /// Counts a read. If it was in a subdirectory, that has now had `below` reads.
-    fn count(&mut self, key: &Key, read: FirstRead, below: Option<u64>, now: Duration) {
+    fn count(&mut self, key: &Key, read: FirstRead, now: Duration) {
         let (unread, loaded) = (
             self.files.saturating_sub(self.read.files),
             self.loaded.files.saturating_sub(self.hits),
@@ -284,22 +298,29 @@ impl Tree {
         self.hits += u64::from(read.was_prefetched);
         self.read += Amount { files: 1, bytes: read.length };
         self.listed_reads += u64::from(read.is_listed);
-        if let Some(below) = below {
-            self.busiest = self.busiest.max(below);
-            self.nested_reads += 1;
-            self.singletons =
-                (self.singletons + u64::from(below == 1)).saturating_sub(u64::from(below == 2));
-        }
         self.sample.push(key.clone(), read.length, self.phase != Phase::Unstarted);
         self.last_read = now;
         self.on_read.notify_waiters();
     }
 
-    /// Returns whether to list one more page, after `pages` that have shown `files` up to `last`.
-    pub(super) fn may_list(&self, pages: u64, files: u64, last: &str) -> bool {
+    /// Notes the `number` of the read that was just counted, and the subdirectory that it was in.
+    fn visit(&mut self, number: u64, child: Option<Visit>) -> Visit {
+        if self.read.files == 1 {
+            self.first = number;
+        }
+        let mut visit =
+            Visit { reads: self.read.files, first: self.first, last: number, has_moved_on: false };
+        if let Some(child) = child {
+            self.spread.count(&mut visit, child);
+        }
+        visit
+    }
+
+    /// Returns whether to list one more page, after `pages`, of a tree of which this much is known.
+    pub(super) fn may_list(&self, pages: u64, Counted { files, last }: &Counted) -> bool {
         let reads = self.evidence();
         // The listing takes time, so it starts half way to the threshold.
-        self.sample.extrapolate(files, last) <= 2 * reads * self.trust().tree_per_read
+        self.sample.extrapolate(*files, last) <= 2 * reads * self.trust().tree_per_read
             && pages < reads / READS_PER_PAGE
     }
 
@@ -311,24 +332,20 @@ impl Tree {
         is_useful && total <= further * further.min(FILES_PER_READ_MAX)
     }
 
+    /// Returns whether the reader finds its files by listing. It may derive the names of others
+    /// from those, such as a label or a compiled module.
     pub(super) fn is_listed(&self) -> bool {
-        2 * self.listed_reads > self.read.files
+        4 * self.listed_reads > self.read.files
     }
 
     /// Returns the reads that speak for the whole tree. Those of one subdirectory say nothing about
     /// its siblings.
     pub(super) fn evidence(&self) -> u64 {
-        self.read.files.saturating_sub(self.busiest)
+        self.read.files.saturating_sub(self.spread.busiest)
     }
 
     fn trust(&self) -> Trust {
         if self.is_listed() { AFTER_LISTING } else { WITHOUT_LISTING }
-    }
-
-    /// Returns whether reads still reach new subdirectories often. The share of those that have had
-    /// just one read estimates that (Good and Turing).
-    fn is_spreading(&self) -> bool {
-        self.singletons > 0 && 4 * self.singletons >= self.nested_reads
     }
 
     /// Returns whether this tree's run takes care of `file`, so that none below it is needed.

@@ -10,8 +10,10 @@
 //! | `prefetcher` | decides which reads count, and starts a `run` for each tree with enough |
 //! | `evidence` | counts the reads of each reader, and says how much they justify |
 //! | `sample` | the order and the kinds of the latest files that were read |
+//! | `spread` | whether a reader is likely to enter further subdirectories |
 //! | `run` | waits for evidence, and loads files within its bounds |
 //! | `epoch` | for a reader in random order: counts the tree, and bets on all of it |
+//! | `surveys` | remembers those counts |
 //! | `stride` | for a reader in key order: loads just its next files |
 //! | `walk` | lists a tree |
 
@@ -20,7 +22,9 @@ mod evidence;
 mod prefetcher;
 mod run;
 mod sample;
+mod spread;
 mod stride;
+mod surveys;
 #[cfg(test)]
 mod tests;
 mod walk;

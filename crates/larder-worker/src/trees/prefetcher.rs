@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use super::{
     evidence::{FirstRead, IDLE_TIME, ReaderPath, Trees},
     run::TreeRun,
+    surveys::Surveys,
 };
 use crate::{
     foundation::Foundation,
@@ -68,6 +69,7 @@ struct Progress {
 #[derive(Debug)]
 pub(super) struct TreeResources {
     pub(super) trees: Mutex<Trees>,
+    pub(super) surveys: Surveys,
     router: Arc<PeerRouter>,
     permissions: OnceLock<Arc<dyn ReadPermissions>>,
     pub(super) rules: Arc<RuleEngine>,
@@ -88,6 +90,7 @@ impl TreePrefetcher {
     ) -> Self {
         let shared = Arc::new(TreeResources {
             trees: Mutex::default(),
+            surveys: Surveys::default(),
             router: Arc::clone(&foundation.router),
             permissions: OnceLock::new(),
             rules: Arc::clone(&foundation.rules),

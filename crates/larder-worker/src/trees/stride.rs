@@ -38,7 +38,9 @@ struct Upcoming {
     /// The rest of the listing. The files sort after the key at which it has begun.
     walk: Option<Walk>,
     begun_after: Option<Key>,
+    /// The pages that were requested, apart from a first one that the reader had passed.
     pages: u64,
+    has_listed: bool,
 }
 
 impl TreeRun {
@@ -51,8 +53,13 @@ impl TreeRun {
     }
 
     async fn load_at_stride(&self, loads: &mut Loads) -> Option<()> {
-        let mut upcoming =
-            Upcoming { files: VecDeque::new(), walk: None, begun_after: None, pages: 0 };
+        let mut upcoming = Upcoming {
+            files: VecDeque::new(),
+            walk: None,
+            begun_after: None,
+            pages: 0,
+            has_listed: false,
+        };
         let (mut reads, mut started_to) = (0, None);
         loop {
             self.wait_for(|it| it.read.files >= reads + READS_PER_STEP && it.sample.is_ordered())
@@ -99,9 +106,10 @@ impl TreeRun {
         let has_left = upcoming.files.back().is_none_or(|it| it.key < *first);
         if has_left || upcoming.begun_after.as_ref().is_some_and(|it| last <= it) {
             upcoming.files.clear();
-            upcoming.begun_after = Some(first.clone());
+            // Most readers begin at the first page, which all nodes share with their listings.
+            upcoming.begun_after = upcoming.has_listed.then(|| first.clone());
             let mut walk = self.walk();
-            walk.skip_to(first.to_string());
+            upcoming.begun_after.iter().for_each(|it| walk.skip_to(it.to_string()));
             upcoming.walk = Some(walk);
         }
         let passed = upcoming.files.partition_point(|it| it.key < *first);
@@ -113,9 +121,16 @@ impl TreeRun {
         let behind = upcoming.files.partition_point(|it| it.key <= *last);
         let is_near_end = upcoming.files.len() - behind <= behind * FILES_AHEAD_MAX / RECENT_READS;
         let is_paid = reads >= READS_FOR_FIRST_PAGE.max(upcoming.pages * READS_PER_PAGE);
-        if is_near_end && is_paid && walk.needs_request() && upcoming.files.len() < UPCOMING_MAX {
-            upcoming.pages += 1;
+        if is_near_end
+            && is_paid
+            && walk.needs_request()
+            && upcoming.files.len() < UPCOMING_MAX
+            && !self.shared.trees.lock().is_followed_above(&self.root)
+        {
             let page = walk.next(&self.shared.lister).await.ok()??;
+            let is_passed = page.next.is_some() && page.last() < Some(first.as_str());
+            upcoming.pages += u64::from(upcoming.has_listed || !is_passed);
+            upcoming.has_listed = true;
             upcoming.files.extend(page.entries.iter().cloned());
         }
         Some(())

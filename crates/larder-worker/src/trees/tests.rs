@@ -63,9 +63,9 @@ fn replay(files: &[Path], trace: &[Path], is_listed: bool) -> (Vec<usize>, usize
             let (Some(run), Some(tree)) = (runs.get_mut(&root.path), trees.get(&root)) else {
                 continue;
             };
-            if run.rest.len() == 0 && tree.evidence() > run.passed_at + run.passed_at / 8 {
+            if run.rest.len() == 0 && tree.read.files > run.passed_at + run.passed_at / 8 {
                 (run.rest, run.positions, run.passed_at) =
-                    (run.files.iter(), Positions::default(), tree.evidence());
+                    (run.files.iter(), Positions::default(), tree.read.files);
             }
             while trees
                 .get(&root)
@@ -147,6 +147,30 @@ fn directories_that_the_reader_never_visits_are_not_loaded() {
         assert_eq!(fetched.last(), Some(&chosen.len()), "with {read_directories} directories");
         assert!(misses < chosen.len() / 3, "{misses} misses with {read_directories} directories");
     }
+}
+
+/// Returns the files of some `directories`, each in random order, one directory after the other.
+fn one_by_one<'a>(directories: impl Iterator<Item = &'a [Path]>) -> Vec<Path> {
+    let random = Random::seeded(5);
+    let mut directories: Vec<_> = directories.map(|it| shuffled(it, random.next())).collect();
+    directories.sort_by_cached_key(|_| random.next());
+    directories.concat()
+}
+
+#[test]
+fn a_reader_that_takes_small_directories_one_by_one_gets_the_others() {
+    for width in [6, 30] {
+        let files = tree(6_000, width);
+        let (_, misses) = replay(&files, &one_by_one(files.chunks(width)), true);
+        assert!(misses < files.len() / 10, "{misses} misses in directories of {width}");
+    }
+}
+
+#[test]
+fn a_reader_that_takes_large_directories_one_by_one_gets_no_others() {
+    let files = tree(6_000, 100);
+    let trace = one_by_one(files.chunks(100).step_by(6));
+    assert_eq!(replay(&files, &trace, true).0.last(), Some(&trace.len()));
 }
 
 #[test]
