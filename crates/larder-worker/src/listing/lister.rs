@@ -24,7 +24,7 @@ use crate::{
     foundation::Foundation,
     interest::Need,
     invalidation::Invalidator,
-    listing_cache::{CachedListing, ListKey, ListingCache, ListingState, ServedVersions},
+    listing_cache::{CachedListing, ListKey, ListingCache, ListingState, PageEnds, ServedVersions},
     mount::{LOG_LISTING_AGE_MAX, Mount, Subject, WorkerMounts},
     open::{STALE_FALLBACK_TIMEOUT, check_length},
     peers::PeerRouter,
@@ -71,6 +71,7 @@ pub(crate) struct Lister {
     mounts: Arc<WorkerMounts>,
     pub(super) clock: Clock,
     pub(super) listings: Arc<ListingCache>,
+    pub(crate) page_ends: PageEnds,
     served: Arc<ServedVersions>,
     /// Older pages of peers are not used, because changes before that time are not remembered.
     pub(super) started: Timestamp,
@@ -93,6 +94,7 @@ impl Lister {
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
             listings: Arc::clone(&listing.listings),
+            page_ends: PageEnds::default(),
             served: Arc::clone(&listing.served),
             started: resources.clock.timestamp(),
             router: Arc::clone(&foundation.router),
@@ -423,6 +425,7 @@ impl Lister {
             let path = Path::new(mount.record.name.clone(), entry.key.clone());
             self.inheritance.inherit(mount, &path, &entry.status, &mut bytes_left).await;
         }
+        self.page_ends.record(request, &listed.coverage);
         listed.is_current = self.invalidator.cache_page(mount, key.clone(), &listed);
         if listed.is_current {
             self.rules.record_listing(mount, &request.prefix, listed.sent);

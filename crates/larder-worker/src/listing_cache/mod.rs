@@ -3,14 +3,17 @@
 //!
 //! - `pages` caches listing pages.
 //! - `flat` compares the page of a directory with a flat listing that includes it.
+//! - `page_ends` remembers how flat listings were divided into pages.
 //! - `served` tracks the file versions that cached pages have shown to query planners.
 
 mod flat;
+mod page_ends;
 mod pages;
 mod served;
 mod state;
 mod walks;
 
+pub(crate) use page_ends::{PageEnd, PageEnds};
 pub(crate) use pages::{
     CachedListing, ListKey, ListingCache, ListingCoverage, ListingLookup, is_same_content,
 };

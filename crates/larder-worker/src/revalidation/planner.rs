@@ -2,8 +2,9 @@
 //! Decides which pages of a mount's flat listings are worth their price. No I/O.
 //!
 //! A directory's keys are divided into *ranges*, one for each page, which are discovered from its
-//! beginning. A use of a file belongs to the deepest directory that has a range for it. Otherwise,
-//! if the file is expiring, it is a *stray* of all directories above it.
+//! beginning, or taken from an earlier listing. A use of a file belongs to the deepest directory
+//! that has a range for it. Otherwise, if the file is expiring, it is a *stray* of all directories
+//! above it.
 //!
 //! A range is listed when one of its files is expiring, and either
 //! - more files than a page costs were used in it since its last listing, or
@@ -12,10 +13,13 @@
 //!
 //! Bets are paid from an account, which earns the requests that listings have saved and a twentieth
 //! of those that they have not. So apart from the overdraft, lost bets add at most 5 % to the bill.
+//! The overdraft is no more than single requests would cost in one period at the current rate.
 
 use std::{collections::HashMap, time::Duration};
 
 use larder_core::path::directories;
+
+use crate::listing_cache::PageEnd;
 
 /// Amounts are in twentieths of a single request.
 const REQUEST: i64 = 20;
@@ -123,7 +127,7 @@ impl Planner {
             return (usage != Use::Fresh).then(|| self.record_stray(key, usage, at))?;
         };
         self.book(prefix, if usage == Use::Revalidated { 1 } else { REQUEST });
-        let may_bet = self.can_afford(prefix, self.directories[prefix].ranges.len());
+        let may_bet = self.can_afford(prefix, self.directories[prefix].ranges.len(), at);
         let directory = self.directories.get_mut(prefix)?;
         let page =
             directory.record_use(index, usage, may_bet, at).then(|| directory.page(prefix, index));
@@ -137,6 +141,24 @@ impl Planner {
         if let Some(directory) = self.directories.get_mut(prefix) {
             directory.ranges[index].uses = directory.ranges[index].uses.saturating_sub(1);
         }
+    }
+
+    /// If `page` is being discovered, takes it and the ranges after it from the `ends` of an
+    /// earlier listing. Those need not wait for each other then.
+    pub(super) fn adopt(&mut self, page: &Page, ends: impl Iterator<Item = PageEnd>, at: Moment) {
+        let Some(directory) = self.directories.get_mut(&page.prefix) else { return };
+        let index = directory.ranges.len();
+        if directory.index_after(page.after.as_deref()) != Some(index) {
+            return;
+        }
+        let unlisted =
+            |last| KeyRange { last, listed: Duration::ZERO, uses: 0, counted_since: at.now };
+        directory.ranges.extend(ends.take(RANGES_MAX.saturating_sub(self.ranges)).map(unlisted));
+        if let Some(first) = directory.ranges.get_mut(index) {
+            first.listed = at.now;
+            directory.is_discovering = false;
+        }
+        self.ranges += directory.ranges.len() - index;
     }
 
     /// Records the end of a listing, and returns the page to discover next.
@@ -200,7 +222,7 @@ impl Planner {
 
     /// Returns the next undiscovered page of a directory, if its strays justify that bet.
     fn discover(&mut self, prefix: &str, at: Moment) -> Option<Page> {
-        let may_bet = self.ranges < RANGES_MAX && self.can_afford(prefix, 0);
+        let may_bet = self.ranges < RANGES_MAX && self.can_afford(prefix, 0, at);
         let directory = self.directories.get_mut(prefix)?;
         let Window { strays, busiest, discovered, .. } = directory.window;
         // The strays of one subdirectory say nothing about its siblings.
@@ -208,7 +230,7 @@ impl Planner {
         let is_due = may_bet
             && !directory.is_discovering
             && at.now >= directory.paused_until
-            && directory.ranges.last().is_none_or(|it| it.last.is_some())
+            && !directory.is_complete()
             && spread >= EXPIRING_MIN + discovered * STRAYS_PER_PAGE
             && directory.window.projected(spread, at) >= BREAK_EVEN * (discovered + 1);
         if !is_due {
@@ -229,10 +251,13 @@ impl Planner {
     }
 
     /// Returns whether a bet is covered. One listing of `known` ranges may be on credit too.
-    fn can_afford(&self, prefix: &str, known: usize) -> bool {
+    fn can_afford(&self, prefix: &str, known: usize, at: Moment) -> bool {
+        let Some(own) = self.directories.get(prefix) else { return false };
         let overdraft = PAGE_PRICE * OVERDRAFT_PAGES.max(known as i64);
+        let expiring = own.window.projected(own.window.expiring + own.window.strays, at);
         let mut accounts = above(prefix).take(2).filter_map(|it| self.directories.get(it));
-        accounts.all(|it| it.balance - PAGE_PRICE >= -overdraft)
+        own.balance - PAGE_PRICE >= -REQUEST * expiring as i64
+            && accounts.all(|it| it.balance - PAGE_PRICE >= -overdraft)
     }
 
     /// Forgets the directories that were used longest ago, those without a range first.
@@ -254,7 +279,9 @@ impl Directory {
     fn record_use(&mut self, index: usize, usage: Use, may_bet: bool, at: Moment) -> bool {
         self.renew_window(at);
         self.window.expiring += u64::from(usage != Use::Fresh);
-        let expiring = self.window.expiring + self.window.strays;
+        // Strays speak for the ranges only if those have come to include them.
+        let strays = if self.is_complete() { self.window.strays } else { 0 };
+        let expiring = self.window.expiring + strays;
         let is_promising = may_bet
             && expiring >= EXPIRING_MIN
             && self.window.projected(expiring, at) >= BREAK_EVEN * self.ranges.len() as u64;
@@ -271,6 +298,11 @@ impl Directory {
             (range.listed, range.uses, range.counted_since) = (at.now, 0, at.now);
         }
         is_due
+    }
+
+    /// Returns whether the ranges reach to the end of the directory.
+    fn is_complete(&self) -> bool {
+        self.ranges.last().is_some_and(|it| it.last.is_none())
     }
 
     /// Moves the end of a range, or adds the next one. The ranges that it now includes are dropped.

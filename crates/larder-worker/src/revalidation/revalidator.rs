@@ -140,11 +140,20 @@ impl Revalidator {
         let _permit = self.listings.acquire().await;
         let mut next = Some(page);
         while let Some(page) = next {
+            self.adopt_known_ranges(&mount.record.name, &page, period);
             let listed = self.list_page(&mount, &page, period).await;
             let at = Moment { now: self.clock.elapsed(), period };
             let mut planners = self.planners.lock();
             next = planners.get_mut(&mount.record.name).and_then(|it| it.finish(&page, listed, at));
             self.has_ranges.store(planners.values().any(Planner::has_ranges), Relaxed);
+        }
+    }
+
+    fn adopt_known_ranges(&self, mount: &MountName, page: &Page, period: Duration) {
+        let after = page.after.as_deref().unwrap_or_default();
+        let ends = self.lister.page_ends.following(mount, &page.prefix, after);
+        if let Some(planner) = self.planners.lock().get_mut(mount) {
+            planner.adopt(page, ends, Moment { now: self.clock.elapsed(), period });
         }
     }
 

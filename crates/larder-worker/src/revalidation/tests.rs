@@ -128,6 +128,24 @@ fn directories_that_nobody_reads_are_not_listed_again_and_again() {
 }
 
 #[test]
+fn the_pages_of_an_earlier_listing_do_not_wait_for_each_other() {
+    let Model { mut planner, keys, now, .. } = Model::classes(10_000, 20);
+    let at = Moment { now, period: PERIOD };
+    let random = Random::seeded(1);
+    let mut pages = Vec::new();
+    // No listing ends meanwhile.
+    for _ in 0..100 {
+        let key = &keys[random.below(10_000) as usize];
+        let Some(page) = planner.record(key, Use::Revalidated, at) else { continue };
+        let ends = keys[999..9_000].iter().step_by(1_000).map(|it| Some(it.as_str().into()));
+        planner.adopt(&page, ends.chain([None]), at);
+        pages.push(page.after);
+    }
+    pages.sort();
+    assert!(pages.len() == 10 && pages.windows(2).all(|it| it[0] != it[1]), "{pages:?}");
+}
+
+#[test]
 fn ranges_follow_the_files_that_come_and_go() {
     let mut model = Model::classes(6_000, 1);
     for round in 0..6 {
