@@ -73,6 +73,20 @@ def test_a_flat_listing_renews_the_directories_of_a_writable_mount(site):
     assert "new" in [it.name for it in (node.fuse / "lake/set/7").iterdir()]
 
 
+def test_known_paths_on_the_mount_need_no_listing_of_their_directories(site):
+    node = site.node(freshness=f"{FRESHNESS_S}s", writable=False)
+    assert all(read(node, it, "mount") for it in KEYS[:3])
+    let_expire()
+    listings = node.metric("larder_store_requests_total", operation="list")
+    assert all(read(node, it, "mount") == it.encode() for it in KEYS[:3])
+    assert node.metric("larder_store_requests_total", operation="list") == listings
+    site.server.s3.delete_object(Bucket=site.bucket, Key=KEYS[1])
+    for key in KEYS[2::30]:
+        site.server.s3.delete_object(Bucket=site.bucket, Key=key)
+    let_expire()
+    assert [(node.fuse / f"lake/set/{it}").is_dir() for it in range(3)] == [True, True, False]
+
+
 def test_a_listing_shows_changes_in_time_and_stops_with_the_readers(site):
     node = site.node(freshness=f"{FRESHNESS_S}s")
     node.cli("load", "/lake/set")

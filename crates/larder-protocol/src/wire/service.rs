@@ -132,8 +132,8 @@ pub trait MetadataService: Send + Sync + Debug {
     async fn list(&self, request: ListRequest, lookup_key: Option<&str>) -> Result<ListReply>;
     /// Returns whether a lookup of `key` with [`Self::list`] would be served from the cache.
     fn has_page(&self, request: ListRequest, key: &str) -> bool;
-    /// Returns whether `name` is a directory because a file below it has fresh metadata, with the
-    /// age of that evidence. `name` has no trailing slash.
+    /// Returns whether `name` is a directory because a file below it exists, with the age of that
+    /// evidence. `name` has no trailing slash.
     async fn known_directory(&self, _name: &Path) -> Option<Duration> {
         None
     }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Resolves a name that is known to be a file and not a directory, without listing its parent.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use larder_core::{Clock, Key, Path, Result, StoreKind, optional, prefetch::StatPredictor};
+use larder_core::{Key, Path, Result, optional, prefetch::StatPredictor};
 use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_protocol::wire::message::{
     CacheOutcome, LeafRequest, ListRequest, ListStart, OnExpired, StatReply, StatRequest,
@@ -15,21 +15,17 @@ use crate::{
     invalidation::Invalidator,
     listing::Lister,
     metadata::MetadataCache,
-    mount::{Mount, Subject, WorkerMounts},
+    mount::{Mount, WorkerMounts},
     open::ResolvedFile,
     resources::Resources,
     rules::RuleEngine,
 };
-
-/// How many entries below a name are examined to find out whether it is a directory.
-const WITNESSES_MAX: usize = 4;
 
 /// Serves name lookups that need no listing of the parent directory.
 #[derive(Debug)]
 pub(crate) struct LeafResolver {
     mounts: Arc<WorkerMounts>,
     meta: Arc<MetaStore>,
-    clock: Clock,
     rules: Arc<RuleEngine>,
     metadata: Arc<MetadataCache>,
     invalidator: Arc<Invalidator>,
@@ -47,8 +43,8 @@ impl LeafResolver {
         let Foundation { rules, metadata, invalidator, .. } = foundation.clone();
         let (mounts, lister) = (Arc::clone(&resources.mounts), Arc::clone(lister));
         let stats = Arc::clone(stats);
-        let (meta, clock) = (Arc::clone(&resources.meta), resources.clock.clone());
-        Arc::new(Self { mounts, meta, clock, rules, metadata, invalidator, lister, stats })
+        let meta = Arc::clone(&resources.meta);
+        Arc::new(Self { mounts, meta, rules, metadata, invalidator, lister, stats })
     }
 
     /// Returns a file's metadata if its name can be resolved without listing the directory.
@@ -63,7 +59,10 @@ impl LeafResolver {
             }
             return Ok(None);
         };
-        if !known.is_leaf && !self.has_no_children(&mount, &path, &known) {
+        if !known.is_leaf
+            && !self.has_no_children(&mount, &path, &known)
+            && self.length_in_expired_listing(&mount, &path).is_none()
+        {
             return Ok(None);
         }
         let is_fresh = self.rules.verdict(&mount, &path, &known).is_fresh();
@@ -79,26 +78,6 @@ impl LeafResolver {
             StatRequest { expects_read: expired == OnExpired::Fetch, ..StatRequest::new(path) };
         // The name may now refer to a directory.
         optional(self.stats.handle_stat(request).await)
-    }
-
-    /// Returns the age of the evidence that `name` is a directory: a fresh file below it.
-    pub(crate) fn known_directory(&self, name: &Path) -> Option<Duration> {
-        let (mount, now) = (self.mounts.get(&name.mount).ok()?, self.clock.steady());
-        if mount.record.kind != StoreKind::Objects {
-            return None;
-        }
-        let below = self.meta.statuses(&name.mount, &format!("{}/", name.key), None, WITNESSES_MAX);
-        below.ok()?.into_iter().find_map(|(key, known)| {
-            known.state.status().filter(|_| key.version_id().is_none())?;
-            // The longer freshness of a table's files does not extend to its directories.
-            let lifetime =
-                mount.verdict((Subject::File, key.name()), known.trusted_at(), now).lifetime?;
-            Some(if lifetime == Duration::MAX {
-                Duration::ZERO
-            } else {
-                now.since(known.checked_at)
-            })
-        })
     }
 
     /// Returns whether a fresh cached listing shows no keys below this name. If so, the file is
@@ -126,16 +105,20 @@ impl LeafResolver {
     /// Returns whether an expired listing of the parent directory shows a file of this name, which
     /// the request for its metadata would fetch entirely.
     fn was_listed_as_small_file(&self, mount: &Mount, path: &Path) -> bool {
-        let Some(listed) = self.lister.expired_page(mount, parent_listing(path)) else {
-            return false;
-        };
-        let (page, key) = (&listed.page, path.key.as_str());
-        let Ok(index) = page.entries.binary_search_by(|entry| entry.key.as_str().cmp(key)) else {
-            return false;
-        };
-        let length = page.entries[index].status.length;
-        let fetched = StatPredictor::lookup_span(None).and_then(|span| span.resolve(length));
-        page.is_leaf(key) == Some(true) && fetched.is_some_and(|range| range.end == length)
+        self.length_in_expired_listing(mount, path).is_some_and(|length| {
+            let fetched = StatPredictor::lookup_span(None).and_then(|span| span.resolve(length));
+            fetched.is_some_and(|range| range.end == length)
+        })
+    }
+
+    /// Returns the length of a file that an expired listing of its directory shows, unless a
+    /// directory of the same name was seen there or since.
+    fn length_in_expired_listing(&self, mount: &Mount, path: &Path) -> Option<u64> {
+        let page = self.lister.expired_page(mount, parent_listing(path))?.page;
+        let key = path.key.as_str();
+        let index = page.entries.binary_search_by(|entry| entry.key.as_str().cmp(key)).ok()?;
+        let below = self.meta.statuses(&path.mount, &format!("{key}/"), None, 1).ok()?;
+        (page.is_leaf(key)? && below.is_empty()).then_some(page.entries[index].status.length)
     }
 }
 

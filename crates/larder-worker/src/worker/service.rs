@@ -46,10 +46,18 @@ impl Worker {
             self.pin_sweeper.record_fetch(path);
         }
         match is_opened {
-            true => self.revalidator.record(path, head.outcome, head.age),
+            true => self.record_metadata(path, head.outcome, head.age),
             false if is_miss => self.revalidator.record_miss(path),
             false => {}
         }
+    }
+
+    /// Records that a client has got a file's metadata, which was `age` old.
+    fn record_metadata(&self, path: &Path, outcome: CacheOutcome, age: Duration) {
+        if outcome != CacheOutcome::Hit {
+            self.witnesses.record(path);
+        }
+        self.revalidator.record(path, outcome, age);
     }
 }
 
@@ -82,7 +90,7 @@ impl MetadataService for Worker {
         self.catch_up.wait().await;
         let path = (!request.now).then(|| request.path.clone());
         let reply = self.stats.handle_stat(request).await?;
-        path.inspect(|path| self.revalidator.record(path, reply.outcome, reply.age));
+        path.inspect(|path| self.record_metadata(path, reply.outcome, reply.age));
         Ok(reply)
     }
 
@@ -90,7 +98,7 @@ impl MetadataService for Worker {
         self.catch_up.wait().await;
         let path = request.path.clone();
         let reply = self.leaves.handle_leaf(request).await?;
-        Ok(reply.inspect(|it| self.revalidator.record(&path, it.outcome, it.age)))
+        Ok(reply.inspect(|it| self.record_metadata(&path, it.outcome, it.age)))
     }
 
     async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
@@ -112,7 +120,7 @@ impl MetadataService for Worker {
 
     async fn known_directory(&self, name: &Path) -> Option<Duration> {
         self.catch_up.wait().await;
-        self.leaves.known_directory(name)
+        self.witnesses.confirm(name).await
     }
 
     fn record_listing(&self, request: &ListRequest) {

@@ -1,0 +1,129 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Confirms that a name is a directory by a *witness*, a file below it, instead of by a listing of
+//! its parent. A listing costs as much as a dozen requests for files, and a program that knows its
+//! paths needs nothing else of it.
+
+use std::{sync::Arc, time::Duration};
+
+use larder_core::{Clock, FixedCache, Key, Path, StoreKind, path::directories};
+use larder_meta::{MetaStore, MetadataEntry};
+use larder_protocol::wire::message::StatRequest;
+
+use super::stat::StatResolver;
+use crate::{
+    mount::{Mount, Subject},
+    resources::Resources,
+};
+
+/// How many of the first entries below a name are examined.
+const WITNESSES_MAX: usize = 4;
+/// Maximum number of directories that are remembered.
+const DIRECTORIES_MAX: usize = 16_384;
+/// This many witnesses are revalidated for the subdirectories of one directory in this time. For
+/// more of them, listing it is cheaper.
+const REVALIDATIONS_MAX: u32 = 8;
+const REVALIDATION_PERIOD: Duration = Duration::from_secs(60);
+/// The listing, which has fallbacks of its own, follows after this time.
+const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves lookups of directories.
+#[derive(Debug)]
+pub(crate) struct DirectoryWitnesses {
+    /// The file below each directory that the store has confirmed last.
+    latest: FixedCache<Path, Key, DIRECTORIES_MAX>,
+    revalidations: FixedCache<Path, Revalidations, DIRECTORIES_MAX>,
+    meta: Arc<MetaStore>,
+    stats: Arc<StatResolver>,
+    clock: Clock,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Revalidations {
+    since: Duration,
+    count: u32,
+}
+
+struct Witness {
+    path: Path,
+    known: MetadataEntry,
+}
+
+impl DirectoryWitnesses {
+    pub(crate) fn new(resources: &Resources, stats: &Arc<StatResolver>) -> Arc<Self> {
+        Arc::new(Self {
+            latest: FixedCache::default(),
+            revalidations: FixedCache::default(),
+            meta: Arc::clone(&resources.meta),
+            stats: Arc::clone(stats),
+            clock: resources.clock.clone(),
+        })
+    }
+
+    /// Records that the store has just been asked for `file`.
+    pub(crate) fn record(&self, file: &Path) {
+        for directory in directories(file.key.name()).filter_map(|it| Key::new(it).ok()) {
+            self.latest.insert(Path::new(file.mount.clone(), directory), file.key.clone());
+        }
+    }
+
+    /// Returns the age of the evidence that `name` is a directory, if there is any.
+    pub(crate) async fn confirm(&self, name: &Path) -> Option<Duration> {
+        let mount = self.stats.mounts.get(&name.mount).ok()?;
+        if mount.record.kind != StoreKind::Objects {
+            return None;
+        }
+        let witnesses = self.witnesses(name)?;
+        if let Some(age) = witnesses.iter().find_map(|it| self.age_if_fresh(&mount, it)) {
+            return Some(age);
+        }
+        let path = witnesses.into_iter().next()?.path;
+        self.take_revalidation(name)?;
+        let stat = Box::pin(self.stats.handle_stat(StatRequest::new(path.clone())));
+        self.clock.timeout(REVALIDATION_TIMEOUT, stat).await?.ok()?;
+        self.record(&path);
+        self.age_if_fresh(&mount, &self.witness(path)?)
+    }
+
+    /// Returns some files that were below `name` when they were last seen, the latest first.
+    fn witnesses(&self, name: &Path) -> Option<Vec<Witness>> {
+        let path_of = |key| Path::new(name.mount.clone(), key);
+        let directory = path_of(Key::new(&format!("{}/", name.key)).ok()?);
+        let latest = self.latest.get(&directory).and_then(|key| self.witness(path_of(key)));
+        let first = self.meta.statuses(&name.mount, directory.key.as_str(), None, WITNESSES_MAX);
+        let first =
+            first.ok()?.into_iter().map(|(key, known)| Witness { path: path_of(key), known });
+        Some(latest.into_iter().chain(first.filter(Witness::is_file)).collect())
+    }
+
+    fn witness(&self, path: Path) -> Option<Witness> {
+        let known = self.stats.metadata.cached_metadata(&path)?;
+        Some(Witness { path, known }).filter(Witness::is_file)
+    }
+
+    fn age_if_fresh(&self, mount: &Mount, Witness { path, known }: &Witness) -> Option<Duration> {
+        let now = self.clock.steady();
+        // The longer freshness of a table's files does not extend to its directories.
+        let verdict = mount.verdict((Subject::File, path.key.name()), known.trusted_at(), now);
+        let never_expires = verdict.lifetime? == Duration::MAX;
+        Some(if never_expires { Duration::ZERO } else { now.since(known.checked_at) })
+    }
+
+    /// Counts a revalidation for the parent of `name`, unless that has had enough of them.
+    fn take_revalidation(&self, name: &Path) -> Option<()> {
+        let parent = Key::new(directories(name.key.as_str()).next()?).ok()?;
+        let parent = Path::new(name.mount.clone(), parent);
+        let now = self.clock.elapsed();
+        let recent =
+            self.revalidations.get(&parent).filter(|it| now < it.since + REVALIDATION_PERIOD);
+        let Revalidations { since, count } =
+            recent.unwrap_or(Revalidations { since: now, count: 0 });
+        (count < REVALIDATIONS_MAX)
+            .then(|| self.revalidations.insert(parent, Revalidations { since, count: count + 1 }))
+    }
+}
+
+impl Witness {
+    fn is_file(&self) -> bool {
+        self.known.state.status().is_some() && self.path.key.version_id().is_none()
+    }
+}
