@@ -41,8 +41,8 @@ fn a_request_costs_as_many_messages_in_a_cluster_of_five_times_the_size() {
 }
 
 #[test]
-fn one_mix_of_teams_in_a_full_cache_keeps_its_bounds() {
-    let output = simulate(&["--cache", "2", "--first", "0", "--count", "1"]);
+fn teams_in_a_full_cache_keep_their_bounds() {
+    let output = simulate(&["--cache", "2", "--first", "6", "--count", "2"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 

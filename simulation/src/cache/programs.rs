@@ -159,6 +159,7 @@ impl Thread<'_> {
             bytes == self.site.data[wanted.start as usize..wanted.end as usize],
             "{name} is misread"
         );
+        self.site.store.record_read(name);
         let has_waited = self.site.timer.now() >= began + LATENCY;
         let Books { lru, outcomes } = &mut *self.site.books();
         let is_lru_miss = lru.access((&stored.version, stored.length), wanted, began);

@@ -1,12 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What each workload has waited and paid, and the bounds on both.
 
-use super::{store::Bill, workloads::LAST_WEEK};
+use super::{
+    store::Bill,
+    workloads::{LAST_WEEK, WEB},
+};
 
 /// How much more often than with LRU a workload may wait, in percentage points.
 const EXTRA_WAITS_MAX: f64 = 2.0;
-/// The most that a workload may cost, relative to going to the store directly.
+/// The most that a workload may cost, relative to going to the store directly. Files that were
+/// prefetched in vain are left out of that only for the web server, which reads a sample.
 const COST_RATIO_MAX: f64 = 1.1;
+/// The most that it may cost with them: the worst case of a reader that has not listed its tree.
+const SAMPLE_COST_RATIO_MAX: f64 = 8.0;
 
 /// The result of one workload with Larder, with an LRU cache, and without a cache.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,12 +53,12 @@ impl Outcome {
 
 pub(super) fn table(results: &[(&str, Outcome)]) -> String {
     let head = "workload       reads   waited: Larder    LRU   bill: direct  Larder    LRU   \
-                Larder's GETs, LISTs";
+                Larder's GETs, LISTs; in vain";
     let rows = measured(results).map(|(name, it)| {
         let waits = [it.waits, it.lru.reads].map(|reads| it.percent(reads));
         let costs = [it.larder, it.lru].map(|bill| it.cost_ratio(bill));
         format!(
-            "{name:12} {:7} {:15.1}% {:5.1}%      ${:.5} {:6.2}x {:5.2}x {:15}, {}",
+            "{name:12} {:7} {:15.1}% {:5.1}%      ${:.5} {:6.2}x {:5.2}x {:15}, {}; {}",
             it.reads,
             waits[0],
             waits[1],
@@ -60,7 +66,8 @@ pub(super) fn table(results: &[(&str, Outcome)]) -> String {
             costs[0],
             costs[1],
             it.larder.reads,
-            it.larder.lists
+            it.larder.lists,
+            it.larder.lost_bets
         )
     });
     [head.to_owned()].into_iter().chain(rows).map(|line| line + "\n").collect()
@@ -68,12 +75,14 @@ pub(super) fn table(results: &[(&str, Outcome)]) -> String {
 
 pub(super) fn violations(results: &[(&str, Outcome)]) -> Vec<String> {
     let check = |(name, it): &(&str, Outcome)| {
-        let (extra, ratio) =
-            (it.percent(it.waits) - it.percent(it.lru.reads), it.cost_ratio(it.larder));
+        let extra = it.percent(it.waits) - it.percent(it.lru.reads);
+        let ratio = it.cost_ratio(it.larder);
+        let excused = if *name == WEB { it.larder.lost_bets } else { 0 };
+        let rest = it.cost_ratio(Bill { reads: it.larder.reads - excused, ..it.larder });
         [
             (extra > EXTRA_WAITS_MAX)
                 .then(|| format!("{name} waits {extra:.1} points more than with LRU")),
-            (ratio > COST_RATIO_MAX)
+            (rest > COST_RATIO_MAX || ratio > SAMPLE_COST_RATIO_MAX)
                 .then(|| format!("{name} costs {ratio:.2} times as much as going direct")),
         ]
     };

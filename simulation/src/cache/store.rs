@@ -2,12 +2,12 @@
 //! A store that has a fixed latency, and bills each top-level directory at Amazon's prices.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use larder_core::Result;
+use larder_core::{Cause, Result};
 use larder_doubles::MemoryStore;
 use larder_protocol::mounts::Prices;
 use larder_ufs::layer::{Layer, Operation};
@@ -22,6 +22,8 @@ pub(super) struct Bill {
     pub(super) reads: u64,
     /// Listings and writes.
     pub(super) lists: u64,
+    /// How many of the reads have prefetched a file that nobody has read since.
+    pub(super) lost_bets: u64,
 }
 
 #[derive(Debug)]
@@ -30,6 +32,16 @@ pub(super) struct BilledStore {
     pub(super) objects: MemoryStore,
     timer: Arc<Timer>,
     bills: Mutex<BTreeMap<String, Bill>>,
+    bets: Mutex<HashMap<String, Bets>>,
+}
+
+/// The prefetches of one file.
+#[derive(Debug, Default)]
+struct Bets {
+    /// Whether the file has not been read since the last one.
+    is_open: bool,
+    /// The earlier ones that no read has followed.
+    lost: u64,
 }
 
 impl Bill {
@@ -43,23 +55,43 @@ impl Bill {
 impl BilledStore {
     pub(super) fn new(timer: &Arc<Timer>) -> Self {
         let objects = MemoryStore::new("lake", timer.clock.clone());
-        Self { objects, timer: Arc::clone(timer), bills: Mutex::default() }
+        Self { objects, timer: Arc::clone(timer), bills: Mutex::default(), bets: Mutex::default() }
     }
 
     /// Returns the bill of a top-level directory, or for an empty name that of listing the root.
     pub(super) fn bill(&self, directory: &str) -> Bill {
-        self.bills.lock().expect("no holder panics").get(directory).copied().unwrap_or_default()
+        let bill = self.bills.lock().expect("no holder panics").get(directory).copied();
+        let bets = self.bets.lock().expect("no holder panics");
+        let own = bets.iter().filter(|(key, _)| top_directory(key) == directory);
+        let lost_bets = own.map(|(_, it)| it.lost + u64::from(it.is_open)).sum();
+        Bill { lost_bets, ..bill.unwrap_or_default() }
+    }
+
+    /// Records that a program has read a file.
+    pub(super) fn record_read(&self, key: &str) {
+        if let Some(bets) = self.bets.lock().expect("no holder panics").get_mut(key) {
+            bets.is_open = false;
+        }
     }
 
     fn charge(&self, operation: Operation, key: &str) {
         let mut bills = self.bills.lock().expect("no holder panics");
-        let bill = bills.entry(key.split('/').next().unwrap_or_default().to_owned()).or_default();
+        let bill = bills.entry(top_directory(key).to_owned()).or_default();
         match operation {
             Operation::Stat | Operation::Read | Operation::Part => bill.reads += 1,
             Operation::List | Operation::Write | Operation::Copy => bill.lists += 1,
             Operation::Delete => {}
         }
+        if matches!(operation, Operation::Read) && Cause::current() == Some(Cause::Prefetch) {
+            let mut bets = self.bets.lock().expect("no holder panics");
+            let bets = bets.entry(key.to_owned()).or_default();
+            bets.lost += u64::from(std::mem::replace(&mut bets.is_open, true));
+        }
     }
+}
+
+fn top_directory(key: &str) -> &str {
+    key.split('/').next().unwrap_or_default()
 }
 
 impl Layer for BilledStore {

@@ -12,6 +12,8 @@ const KIB: u64 = 1 << 10;
 const CAPACITY: u64 = NODE_CAPACITY * NODES as u64;
 /// The directory of the files that fill the cache before the first day.
 pub(super) const LAST_WEEK: &str = "last-week";
+/// The directory of the web server's files.
+pub(super) const WEB: &str = "web";
 
 /// The workloads of one seed.
 pub(super) struct Mix {
@@ -180,7 +182,7 @@ impl Planner<'_> {
         let (count, client) = (pick(self.random, &[1_500, 4_000]), self.client(2, &[100, 2_000]));
         self.shapes.push(format!("a web server with {count} files by {client:?}"));
         let name =
-            |at: u64| format!("web/{:02}/{:08x}.png", at % 12, Random::seeded(at).next() as u32);
+            |at: u64| format!("{WEB}/{:02}/{:08x}.png", at % 12, Random::seeded(at).next() as u32);
         let mut preparation: Vec<_> =
             (0..count).map(|at| Step::PutAtStore(name(at), 6 * KIB)).collect();
         for day in 0..self.days {
@@ -188,7 +190,7 @@ impl Planner<'_> {
                 // The logarithm of the rank is uniform, as under Zipf's law.
                 let rank = || (count as f64).powf(self.random.below(1_000) as f64 / 1e3) as u64;
                 let steps = (0..200).map(|_| Step::Read(name(rank() - 1), None)).collect();
-                self.add("web", (day, hour), client, (std::mem::take(&mut preparation), steps));
+                self.add(WEB, (day, hour), client, (std::mem::take(&mut preparation), steps));
             }
         }
     }
