@@ -202,7 +202,7 @@ async fn a_writer_that_restarts_with_a_backlog_has_its_peer_revalidate() {
             ..<_>::default()
         }));
         fixture.worker.remove(path("a"), Removal::default()).await.unwrap();
-        let fixture = restart(fixture, || options(freshness), exit);
+        let fixture = restart(fixture, || options(freshness), exit).await;
         let (peer, _task) = connect(&fixture, Peer::default());
         pass(&fixture, 1).await;
         assert_eq!(*peer.notified.lock().unwrap(), [""], "{freshness:?}, {exit:?}, {is_absent}");
@@ -216,7 +216,7 @@ async fn a_restart_revalidates_an_immutable_mount_only_if_it_is_writable() {
         let fixture = WorkerFixture::new(options());
         fixture.put("a", b"x");
         stat(&fixture, "a").await.unwrap();
-        let fixture = restart(fixture, options, ExitKind::Stop);
+        let fixture = restart(fixture, options, ExitKind::Stop).await;
         let _task = connect(&fixture, Peer::default());
         assert_eq!(stat(&fixture, "a").await, Ok(outcome));
     }

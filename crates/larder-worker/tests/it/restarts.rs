@@ -47,7 +47,7 @@ async fn change(fixture: &WorkerFixture) {
 }
 
 /// Restarts the worker with the same directories and store.
-pub(crate) fn restart(
+pub(crate) async fn restart(
     fixture: WorkerFixture,
     options: impl Fn() -> FixtureOptions,
     end: ExitKind,
@@ -58,7 +58,8 @@ pub(crate) fn restart(
     }
     drop(worker);
     while is_in_use(directory.path()) {
-        std::thread::yield_now();
+        // A task that holds the stores may need this thread to end.
+        tokio::task::yield_now().await;
     }
     let options = FixtureOptions { clock: clock.clone(), ..options() };
     let worker = open_worker(&options, Arc::clone(&store), directory.path());
@@ -99,13 +100,13 @@ async fn crash_after_a_write_forces_one_revalidation() {
             || FixtureOptions { freshness, is_writable: true, ..FixtureOptions::default() };
         let fixture = WorkerFixture::new(options());
         warm_cache(&fixture).await;
-        let fixture = restart(fixture, options, ExitKind::Crash);
+        let fixture = restart(fixture, options, ExitKind::Crash).await;
         assert!(is_trusted(&fixture).await, "{freshness:?}: nothing was changed");
         write(&fixture.worker, "other").await;
         change(&fixture).await;
-        let fixture = restart(fixture, options, ExitKind::Crash);
+        let fixture = restart(fixture, options, ExitKind::Crash).await;
         // A clean shutdown before the first access does not cancel the pending revalidation.
-        let fixture = restart(fixture, options, ExitKind::Stop);
+        let fixture = restart(fixture, options, ExitKind::Stop).await;
         assert_changes_visible(&fixture).await;
         let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
         for outcome in [CacheOutcome::Revalidated, CacheOutcome::Hit] {
@@ -114,7 +115,7 @@ async fn crash_after_a_write_forces_one_revalidation() {
             assert!(drain(reply.body).await.unwrap() == random_bytes(500_000, 1));
         }
         assert_eq!((fixture.store.requests(), fixture.store.bytes()), (requests + 1, moved));
-        let fixture = restart(fixture, options, ExitKind::Stop);
+        let fixture = restart(fixture, options, ExitKind::Stop).await;
         assert!(is_trusted(&fixture).await, "the entry was revalidated");
     }
 }
@@ -149,7 +150,7 @@ async fn crash_after_a_peer_notification_forces_revalidation() {
     };
     fixture.worker.handle_request(envelope).await.unwrap();
     change(&fixture).await;
-    let fixture = restart(fixture, options, ExitKind::Crash);
+    let fixture = restart(fixture, options, ExitKind::Crash).await;
     assert_changes_visible(&fixture).await;
 }
 
@@ -159,9 +160,9 @@ async fn shared_mount_is_revalidated_once_after_a_restart() {
         let options = || FixtureOptions { freshness, is_shared: true, ..FixtureOptions::default() };
         let fixture = WorkerFixture::new(options());
         warm_cache(&fixture).await;
-        let fixture = restart(fixture, options, ExitKind::Stop);
+        let fixture = restart(fixture, options, ExitKind::Stop).await;
         assert!(is_trusted(&fixture).await, "the node has no peers");
-        let fixture = restart(fixture, options, ExitKind::Stop);
+        let fixture = restart(fixture, options, ExitKind::Stop).await;
         fixture.worker.set_peers(Arc::new(HungPeer));
         let first = fixture.with_running_clock(is_trusted(&fixture)).await;
         assert_eq!(first, trusted, "{freshness:?}");
@@ -177,7 +178,7 @@ async fn unvalidated_metadata_is_served_during_an_outage() {
     let fixture = WorkerFixture::new(options());
     warm_cache(&fixture).await;
     write(&fixture.worker, "other").await;
-    let fixture = restart(fixture, options, ExitKind::Crash);
+    let fixture = restart(fixture, options, ExitKind::Crash).await;
     fixture.store.down.store(true, std::sync::atomic::Ordering::SeqCst);
     let (head, bytes) = fixture.read("same", RangeSpec::All).await.unwrap();
     assert_eq!(head.outcome, CacheOutcome::StaleIfError);
