@@ -128,6 +128,17 @@ fn a_working_set_is_cached_by_its_second_pass_whatever_came_before() {
 }
 
 #[test]
+fn a_working_set_is_cached_by_its_second_pass_right_after_another() {
+    let random = Random::seeded(8);
+    for size in [600, 700, 900] {
+        let mut cache = Cache::new(1_000);
+        (0..4).for_each(|_| _ = pass(&mut cache, shuffled(0..size, &random)));
+        let passes = [(); 3].map(|()| pass(&mut cache, shuffled(size..2 * size, &random)));
+        assert!(passes[2] as u64 >= size * 95 / 100, "{passes:?} hits of {size}");
+    }
+}
+
+#[test]
 fn a_working_set_displaces_at_once_what_was_not_read_for_a_day() {
     for (past, mut cache) in used_caches() {
         cache.policy.set_time(Duration::from_hours(30));

@@ -179,8 +179,7 @@ impl LaneQueues {
             }
             QueueKind::Window(rereads) => QueueKind::Window(rereads.incremented()),
             QueueKind::Probation | QueueKind::Protected => {
-                let oldest = self.age_of_oldest(nodes);
-                if self.age(node.used_step) >= oldest - oldest / 8 {
+                if self.is_like_oldest(nodes, node) {
                     self.oldest_read_step = self.clock;
                 }
                 QueueKind::Protected
@@ -259,6 +258,17 @@ impl LaneQueues {
 
     fn age_of_oldest(&self, nodes: &QueueNodes) -> u16 {
         self.tails().map(|at| self.age(nodes[at].used_step)).max().unwrap_or(0)
+    }
+
+    /// Returns whether a read of `node` shows that the main area's oldest entries are still in use.
+    /// The start of a new working set is as old as the end of the previous one, but was not reread.
+    fn is_like_oldest(&self, nodes: &QueueNodes, node: QueueNode) -> bool {
+        let was_reread = |it: QueueNode| it.count.at(self.epoch) > 1;
+        let age = self.age_of_oldest(nodes);
+        let is_old = |it: QueueNode| self.age(it.used_step) >= age - age / 8;
+        let has_reread_oldest =
+            || self.tails().any(|at| is_old(nodes[at]) && was_reread(nodes[at]));
+        is_old(node) && (was_reread(node) || !has_reread_oldest())
     }
 
     /// Returns whether, for more than `steps`, nobody has read the main area's oldest entry or one
