@@ -53,15 +53,18 @@ def test_a_shuffled_epoch_is_loaded_ahead_with_one_request_for_each_file(site, f
     assert site.proxy.bytes() < 1.2 * 6000 * len(FILES)
 
 
-def test_a_reader_that_goes_from_package_to_package_gets_the_others(site):
+def test_a_reader_that_goes_from_package_to_package_gets_the_other_small_ones(site):
     packages = {f"lib/{name}": [f"lib/{name}/{it}.py" for it in range(8)] for name in random.Random(4).sample(range(30), 30)}
     for key in [key for keys in packages.values() for key in keys]:
         site.put(key, bytes(6000))
+    for at in range(200):
+        site.put(f"lib/archive/{at % 20}/{at}.py", b"unread")
     node = site.node(freshness="10m", writable=False)
     for package, keys in list(packages.items())[:6]:
         assert len(os.listdir(node.fuse / "lake" / package)) == 8
         assert all((node.fuse / "lake" / it).read_bytes() for it in random.Random(5).sample(keys, 8))
     assert settled(node) >= 24 * 8
+    assert "/lib/archive/" not in site.proxy.log.read_text()
 
 
 @pytest.mark.parametrize("readers", [1, 2])

@@ -16,6 +16,7 @@ use super::{
     prefetcher::{TreeResources, loaded_part},
     run::{Loads, TreeRun, Wanted},
     sample::FileKinds,
+    spread::SMALL_FILES_MAX,
     surveys::Counted,
 };
 
@@ -36,6 +37,7 @@ struct Survey {
     /// The files that this node would load.
     likely: Amount,
     counted: Counted,
+    positions: Positions,
     charged: HashSet<ContentId>,
     /// The subdirectories that were not listed to their end.
     skipped: Vec<Box<str>>,
@@ -123,6 +125,11 @@ impl TreeRun {
                 continue;
             }
             survey.counted.files += 1;
+            for (directory, files) in survey.positions.advance(&self.root.path.key, &entry.key) {
+                if files == SMALL_FILES_MAX + 1 {
+                    self.with_tree(|it| it.large.insert(directory.into()))?;
+                }
+            }
             if self.is_charged(entry) {
                 survey.charged.insert(self.mount.content(&entry.key, &entry.status).id);
             } else if kinds.includes(&entry.key, length)
@@ -172,9 +179,9 @@ impl TreeRun {
             && self.shared.lister.fresh_page(&self.mount, root).is_some();
         let mut started = Amount::default();
         loop {
-            let reads = self.with_tree(|tree| {
+            let (reads, entered) = self.with_tree(|tree| {
                 tree.left_out = survey.skipped.iter().cloned().collect();
-                tree.read.files
+                (tree.read.files, tree.spread.entered)
             })?;
             let (mut pass, mut after) = (Pass::default(), None);
             while let Some(files) = self.cached_files(&mut after) {
@@ -196,7 +203,10 @@ impl TreeRun {
                 self.wait_for(|_| true).await?;
             }
             pass.has_left_out.then_some(())?;
-            self.wait_for(|it| it.read.files > reads + reads / 8).await?;
+            let has_entered_another =
+                |it: &Tree| it.spread.is_wandering() && it.spread.entered > entered;
+            let step = |it: &Tree| if has_entered_another(it) { reads / 64 } else { reads / 8 };
+            self.wait_for(|it| it.read.files > reads + step(it)).await?;
             let likely = self.recount(survey).await?;
             if likely.files > self.with_tree(|it| it.files)? {
                 self.reserve(likely).await?;

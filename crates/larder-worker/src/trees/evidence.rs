@@ -93,9 +93,8 @@ pub(super) struct Trees {
 pub(super) struct Tree {
     pub(super) read: Amount,
     listed_reads: u64,
-    /// The number of the first read.
-    first: u64,
-    spread: Spread,
+    visit: Visit,
+    pub(super) spread: Spread,
     /// What runs have loaded below the directory.
     loaded: Amount,
     /// The reads that found their file loaded, and how many would have if all files were equally
@@ -104,6 +103,8 @@ pub(super) struct Tree {
     expected_hits: f64,
     /// The number of files that the run has counted.
     pub(super) files: u64,
+    /// The subdirectories that the run has found not to be small.
+    pub(super) large: HashSet<Box<str>>,
     /// The subdirectories that the run has left out. They may have runs of their own.
     pub(super) left_out: HashSet<Box<str>>,
     pub(super) sample: Sample,
@@ -146,7 +147,7 @@ impl Trees {
                 *tree = Tree::default();
             }
             tree.count(&file.path.key, read, now);
-            child = Some(tree.visit(self.reads, child));
+            child = Some(tree.record_visit(self.reads, child));
             match tree.phase {
                 Phase::Unstarted if tree.evidence() >= READS_MIN => due.push(root),
                 _ if tree.serves(&file.path.key) => due.clear(),
@@ -196,24 +197,21 @@ impl Trees {
         positions: &mut Positions,
     ) -> Option<&'a str> {
         let top = self.get(root)?;
-        let mut nested: Vec<_> = directories(file.as_str())
-            .take_while(|it| it.len() > root.path.key.as_str().len())
-            .collect();
-        nested.reverse();
-        let counts = positions.advance(&nested);
         let mut parent = top;
-        for (directory, position) in nested.iter().zip(counts) {
-            if parent.spread.is_wandering() {
-                return None;
-            }
+        for (directory, position) in positions.advance(&root.path.key, file) {
             let tree = root.at(directory).and_then(|it| self.get(&it));
+            let is_current = tree.is_some_and(|it| !it.visit.has_ended(parent.visit));
+            if parent.spread.is_wandering() {
+                return (!is_current && top.large.contains(directory)).then_some(directory);
+            }
             // At the rate of the whole tree, this many files would have had more reads by now.
             let reads = tree.map_or(0, |it| it.read.files);
             let is_neglected =
                 top.files > 0 && position * top.read.files > (2 * reads + 4) * top.files;
             match tree {
                 _ if is_neglected => return Some(directory),
-                Some(tree) => parent = tree,
+                Some(tree) if is_current => parent = tree,
+                Some(_) => return Some(directory),
                 None => return (!parent.spread.is_widening()).then_some(directory),
             }
         }
@@ -304,16 +302,13 @@ impl Tree {
     }
 
     /// Notes the `number` of the read that was just counted, and the subdirectory that it was in.
-    fn visit(&mut self, number: u64, child: Option<Visit>) -> Visit {
-        if self.read.files == 1 {
-            self.first = number;
-        }
-        let mut visit =
-            Visit { reads: self.read.files, first: self.first, last: number, has_moved_on: false };
+    fn record_visit(&mut self, number: u64, child: Option<Visit>) -> Visit {
+        let first = if self.read.files == 1 { number } else { self.visit.first };
+        self.visit = Visit { reads: self.read.files, first, last: number, has_moved_on: false };
         if let Some(child) = child {
-            self.spread.count(&mut visit, child);
+            self.spread.count(&mut self.visit, child);
         }
-        visit
+        self.visit
     }
 
     /// Returns whether to list one more page, after `pages`, of a tree of which this much is known.
@@ -384,12 +379,20 @@ impl ReaderPath {
 }
 
 impl Positions {
-    /// Counts a file in these directories, the outermost first, and returns their counts.
-    fn advance(&mut self, nested: &[&str]) -> impl Iterator<Item = u64> {
-        let same = self.0.iter().zip(nested).take_while(|(known, it)| *known.0 == ***it).count();
+    /// Counts a `file` of the tree `root`. Returns the directories between the two, the outermost
+    /// first, each with its count.
+    pub(super) fn advance<'a>(
+        &mut self,
+        root: &Key,
+        file: &'a Key,
+    ) -> impl Iterator<Item = (&'a str, u64)> {
+        let mut nested: Vec<_> =
+            directories(file.as_str()).take_while(|it| it.len() > root.as_str().len()).collect();
+        nested.reverse();
+        let same = self.0.iter().zip(&nested).take_while(|(known, it)| *known.0 == ***it).count();
         self.0.truncate(same);
         self.0.extend(nested[same..].iter().map(|it| (Box::from(*it), 0)));
         self.0.iter_mut().for_each(|it| it.1 += 1);
-        self.0.iter().map(|it| it.1)
+        nested.into_iter().zip(self.0.iter().map(|it| it.1))
     }
 }

@@ -4,7 +4,8 @@
 //!
 //! A reader in random order soon enters every subdirectory that it will ever read. A *wandering*
 //! reader, such as an interpreter that imports packages, takes them one after the other. If they
-//! are small, it has left each before that has a run of its own.
+//! are small, it has left each before that has a run of its own. A large one can wait until the
+//! reader enters it.
 
 /// The reads in a subdirectory from which their rate is known.
 const VISIT_READS: u64 = 4;
@@ -15,6 +16,10 @@ const LATE_FACTOR: u64 = 4;
 /// the second number.
 const LATE_VISITS_MIN: u64 = 2;
 const READS_PER_VISIT_MAX: u64 = 64;
+/// The most files of a small subdirectory.
+pub(super) const SMALL_FILES_MAX: u64 = 2 * READS_PER_VISIT_MAX;
+/// A subdirectory has been left once it has missed this many of the reads that its share promises.
+const MISSED_READS_MAX: u64 = 24;
 
 /// The reads below a directory so far. Reads are numbered in the order in which they arrive.
 #[derive(Debug, Clone, Copy, Default)]
@@ -34,10 +39,20 @@ pub(super) struct Spread {
     pub(super) busiest: u64,
     /// The subdirectories that have had just one read.
     singletons: u64,
+    /// Those that have had any.
+    pub(super) entered: u64,
     visits: u64,
     late_visits: u64,
     /// The late visits at all depths.
     moves: u64,
+}
+
+impl Visit {
+    /// Returns whether the reader has left this subdirectory of `parent`.
+    pub(super) fn has_ended(self, parent: Self) -> bool {
+        let silence = parent.last.saturating_sub(self.last);
+        silence.saturating_mul(self.reads) > MISSED_READS_MAX * (parent.last - parent.first)
+    }
 }
 
 impl Spread {
@@ -47,7 +62,10 @@ impl Spread {
         self.reads += 1;
         self.busiest = self.busiest.max(child.reads);
         match child.reads {
-            1 => self.singletons += 1,
+            1 => {
+                self.singletons += 1;
+                self.entered += 1;
+            }
             2 => self.singletons = self.singletons.saturating_sub(1),
             VISIT_READS => {
                 let wait = child.first.saturating_sub(parent.first);
