@@ -56,6 +56,16 @@ def test_a_pinned_directory_survives_other_loads_and_the_loss_of_a_node(make_clu
     assert lines(one, "pins") == []
 
 
+def test_a_pin_is_loaded_again_after_a_crash_that_the_other_node_has_not_noticed(make_cluster, fill):
+    cluster, _ = make_cluster(2), fill("set", 30)
+    cluster.nodes[0].cli("load", "/lake/set", "--pin")
+    for node in cluster.nodes:
+        node.crash()
+        shutil.rmtree(node.cache)
+        node.start()
+        until(lambda: all(is_warm(it, "/lake/set") for it in cluster.nodes))
+
+
 def test_a_load_waits_for_an_owner_that_stalls(make_cluster, fill, proxy):
     (one, two, three), keys = make_cluster(3).nodes, fill("set", 30)
     proxy.delay(delay_ms=400)  # A node that steals the range would share the fetches in flight.

@@ -158,13 +158,15 @@ impl Jobs {
         }
     }
 
-    /// Loads the pinned data again after a start or a change of owners, on the lowest node.
+    /// Loads the pinned data again after a start or a change of owners, on the lowest node. That
+    /// one may not notice a quick restart of another, which therefore checks the pins itself.
     pub(super) async fn reload_pins(self) {
         let mut peers = self.0.live_peers();
         let mut due = self.pins().first().map(|_| self.0.clock().elapsed() + SETTLING_TIME);
         // The start or a change of members before this node knew of any pin, as when it joins.
         let mut unaware_at =
             due.is_none().then(|| (self.0.clock().elapsed(), self.0.clock().now()));
+        let mut has_just_started = due.is_some();
         loop {
             self.0.clock().tick(SETTLING_TIME / 10).await;
             let (now, time) = (self.0.clock().elapsed(), self.0.clock().now());
@@ -179,16 +181,34 @@ impl Jobs {
             {
                 due = due.or(Some(now));
             }
-            if due.take_if(|it| *it <= now).is_none() || peers.iter().any(|it| *it <= self.0.id) {
+            if due.take_if(|it| *it <= now).is_none() {
                 continue;
             }
+            let is_lowest = peers.iter().all(|it| *it > self.0.id);
+            let checks = std::mem::take(&mut has_just_started);
             for spec in self.reloads() {
+                if !(is_lowest || checks && self.is_neglected(&spec).await) {
+                    continue;
+                }
                 if let Err(error) = self.start_for(u32::MAX, spec, None).await {
                     tracing::warn!(%error, "failed to load pinned files again");
                     due = due.or(error.is_transient().then_some(now + 6 * SETTLING_TIME));
                 }
             }
         }
+    }
+
+    /// Returns whether a sample finds files of a reload missing, and no job is loading them.
+    async fn is_neglected(&self, reload: &JobSpec) -> bool {
+        let JobKind::Load { path } = &reload.work else { return false };
+        let Ok(path) = path.parse() else { return false };
+        let request = DatasetRequest { path: &path, zones: &reload.options.zones, confirms: false };
+        // Only some columns of a table may be pinned.
+        reload.options.table.is_none()
+            && self
+                .dataset(&Caller::larder(), request)
+                .await
+                .is_ok_and(|it| it.cached < 1.0 && it.loading.is_none())
     }
 
     /// Returns whether a pin in a cluster of several zones has had no load since `time`. A new zone
