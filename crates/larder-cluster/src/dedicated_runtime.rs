@@ -33,6 +33,10 @@ impl DedicatedRuntime {
         Ok(Self { handle, _running: running })
     }
 
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
     /// Runs `work` on the dedicated thread and waits for its result.
     /// Fails with `Internal` if the task panics or is cancelled.
     pub(crate) async fn run<T: Send + 'static>(

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The server for peer requests: heartbeats, piece reads and all other node-to-node calls.
 //!
-//! Connections run on a dedicated thread, so the node answers heartbeats even when all cores are
+//! Connections run on dedicated threads, so the node answers heartbeats even when all cores are
 //! busy reading and verifying. Data that must be fetched is produced on the main runtime and passed
 //! through a short queue.
 
@@ -49,6 +49,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     batch::BatchServer,
+    connection_threads::ConnectionThreads,
     dedicated_runtime::DedicatedRuntime,
     delegated::DelegatedRoutes,
     frame::{frames, length_of, mark},
@@ -177,6 +178,7 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
     let listener = tokio::net::TcpListener::from_std(listener).map_err(failed)?;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = GracefulShutdown::new();
+    let threads = ConnectionThreads::start()?;
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // `accept` probably failed for lack of file descriptors or memory. Wait for some
@@ -201,7 +203,9 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
                 async move { Ok::<_, Infallible>(server.handle(request, sendfile).await) }
             })
         };
-        spawn_service(async move {
+        let stream = stream.into_std();
+        threads.spawn(async move {
+            let Ok(stream) = stream.and_then(TcpStream::from_std) else { return };
             let mut builder = http1::Builder::new();
             builder.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
             let ended = match is_tls(&stream).await {

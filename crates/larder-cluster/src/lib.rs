@@ -17,6 +17,7 @@
 
 mod absent;
 mod batch;
+mod connection_threads;
 mod dedicated_runtime;
 mod delegated;
 mod disk_watchdog;
