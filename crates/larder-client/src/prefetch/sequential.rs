@@ -20,6 +20,9 @@ const STREAMS_MAX: usize = 4;
 /// The readahead window is this multiple of the bytes that the stream has read so far, up to
 /// `AHEAD_MAX`.
 const GROWTH: u64 = 4;
+/// A longer stream's window is as long as what it has read, up to this size. The worker uses that
+/// much only for a reader that waits, from a store that needs many connections.
+const FAR_AHEAD_MAX: u64 = 2 << 30;
 /// A read still continues a stream if it starts within this multiple of its own length from the
 /// stream's position.
 const REORDER_FACTOR: u64 = 2;
@@ -107,7 +110,8 @@ impl SequentialReads {
     /// Returns the window size for a stream that has read `read` bytes.
     fn window(&self, read: u64) -> u64 {
         let growth = GROWTH.checked_shr(self.wasted_streams).unwrap_or(0);
-        read.saturating_mul(growth).min(AHEAD_MAX)
+        let far = if self.wasted_streams == 0 { read.min(FAR_AHEAD_MAX) } else { 0 };
+        read.saturating_mul(growth).min(AHEAD_MAX).max(far)
     }
 
     fn push(&mut self, stream: SequentialRead) {
@@ -257,9 +261,18 @@ mod tests {
             let ahead: Vec<u64> = (0..40).map(|at| record(&mut streams, at * MIB, MIB)).collect();
             assert_eq!(
                 ahead.last(),
-                Some(&AHEAD_MAX),
+                Some(&(40 * MIB)),
                 "a sequential reader regains the full window"
             );
+        }
+    }
+
+    #[test]
+    fn a_long_stream_is_at_most_as_far_ahead_as_it_has_read() {
+        let mut streams = SequentialReads::default();
+        for read in 1..4_096 {
+            let window = record(&mut streams, (read - 1) * MIB, MIB);
+            assert!(read < 16 || window == FAR_AHEAD_MAX.min(read * MIB), "{window} at {read}");
         }
     }
 

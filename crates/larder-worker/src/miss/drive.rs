@@ -71,13 +71,14 @@ impl Fetcher {
         // Register the stream before spawning the task, so that it already counts when the next
         // read decides whether to fetch in parallel.
         let length = fetch.stop() - fetch.start;
-        // Give a transfer from a peer a throwaway estimator, so that it does not affect the store's
+        // Give a transfer from a peer a throwaway controller, so that it does not affect the store's
         // throughput estimates.
         let streams = match fetch.selector.source() {
             FetchSource::Store | FetchSource::Holders => Arc::clone(&file.mount.streams),
             FetchSource::Peer(_) => Arc::default(),
         };
-        let stream = StreamTracker::new(&streams, length, self.clock.elapsed());
+        streams.record_file(fetch.content.length, self.clock.elapsed());
+        let stream = StreamTracker::new(&streams, length);
         let guard = FetchGuard { fetcher: Arc::clone(&this), fetch: Arc::clone(&fetch) };
         let has_body = body.is_some();
         let waits = fetch.waits.clone();
@@ -121,7 +122,7 @@ impl Fetcher {
         loop {
             if disk_responsive && fetch.can_wait_for_disk() && self.is_disk_behind(fetch) {
                 meter.pause();
-                stream.pause(self.clock.elapsed());
+                stream.pause();
                 intake.release();
                 disk_responsive = self.wait_for_disk(fetch).await;
             }
@@ -129,7 +130,7 @@ impl Fetcher {
                 Some(demand) => demand,
                 None => {
                     meter.pause();
-                    stream.pause(self.clock.elapsed());
+                    stream.pause();
                     intake.release();
                     self.wait_for_demand(task, &mut body).await
                 }
@@ -141,7 +142,6 @@ impl Fetcher {
             };
             let (is_cached, end) = (open.is_cached, end.min(open.end));
             let lease = intake.reserve().await;
-            stream.resume(self.clock.elapsed());
             match stream.measure(&self.clock, length_of, open.next_chunk(end - position)).await {
                 Ok(mut chunk) => {
                     let received = intake.take(&mut chunk, position, lease);
@@ -166,7 +166,7 @@ impl Fetcher {
                 }
                 Err(error) => {
                     meter.pause();
-                    stream.pause(self.clock.elapsed());
+                    stream.pause();
                     match is_cached {
                         true => self.fail_over(task, position, &error),
                         false => {
@@ -236,7 +236,7 @@ impl Fetcher {
         stream: &mut StreamTracker,
     ) -> Result<FetchBody> {
         let FetchTask { file, fetch, .. } = task;
-        stream.begin(self.clock.elapsed());
+        stream.begin();
         // A purged file must come from the store, because a peer may not have purged it yet.
         let is_purged = self.metadata.is_purged(file);
         if !is_purged && let Some((bytes, end)) = self.copies.read(fetch.content, range).await {
@@ -259,7 +259,7 @@ impl Fetcher {
         let storage = file.mount.storage.with_priority(&fetch.priority);
         let read = storage.read(&file.path.key, span, &condition).await;
         if read.is_ok() {
-            file.mount.cost.record_latency(self.clock.elapsed().saturating_sub(started));
+            file.mount.record_latency(started, self.clock.elapsed());
         }
         let path = &file.path;
         let read = file.mount.record_result(read).map_err(|error| match error.kind() {

@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use larder_core::{
@@ -28,7 +29,7 @@ use tokio::sync::OnceCell;
 
 use super::{
     cost::StoreCost, freshness_rules::FreshnessRules, purge_times::PurgeTimes,
-    streams::ParallelismEstimator, timeline::Timeline, unresponsive::UnresponsivePeers,
+    streams::StreamController, timeline::Timeline, unresponsive::UnresponsivePeers,
     watermark::Watermark,
 };
 
@@ -57,8 +58,8 @@ pub(crate) struct Mount {
     pub(crate) first_change: OnceCell<()>,
     /// Estimated cost of a request to the store, used to plan fetches.
     pub(crate) cost: StoreCost,
-    /// Estimates how many parallel streams saturate the store; shared by all mounts of that store.
-    pub(crate) streams: Arc<ParallelismEstimator>,
+    /// Decides how many parallel streams to use; shared by all mounts of that store.
+    pub(crate) streams: Arc<StreamController>,
     /// Index of this mount in the cache size advisor's statistics.
     pub(crate) account: usize,
     /// Request and byte counters.
@@ -179,7 +180,7 @@ impl Mount {
     pub(super) fn new(
         store: OpenedMount,
         (account, history): (usize, Arc<MountHistory>),
-        (streams, freshness_rules): (Arc<ParallelismEstimator>, Arc<FreshnessRules>),
+        (streams, freshness_rules): (Arc<StreamController>, Arc<FreshnessRules>),
         metrics: &Metrics,
     ) -> Self {
         let OpenedMount { record, storage } = store;
@@ -244,6 +245,12 @@ impl Mount {
             && self.storage.is_s3()
             && self.storage.enforces(PreconditionKind::CopyAbsent).await == Some(true);
         if copies { AtomicCreate::UploadOrCopy } else { AtomicCreate::Upload }
+    }
+
+    /// Records that the first byte of a response has arrived `now`, to a request that was `sent` then.
+    pub(crate) fn record_latency(&self, sent: Duration, now: Duration) {
+        self.cost.record_latency(now.saturating_sub(sent));
+        self.streams.record_latency(now.saturating_sub(sent), now);
     }
 
     /// Records or clears the store's last error for status reports, and returns `result` unchanged.

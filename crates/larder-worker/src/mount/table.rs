@@ -16,7 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use super::{
     freshness_rules::FreshnessRules,
     state::{Mount, MountHistory, OpenedMount},
-    streams::ParallelismEstimator,
+    streams::StreamController,
 };
 
 /// The worker's mounts by name. The set changes at run time.
@@ -24,7 +24,7 @@ use super::{
 pub(crate) struct WorkerMounts {
     by_name: RwLock<BTreeMap<MountName, Arc<Mount>>>,
     /// Parallelism estimates by store address.
-    streams: Mutex<HashMap<String, Arc<ParallelismEstimator>>>,
+    streams: Mutex<HashMap<String, Arc<StreamController>>>,
     /// Number of mount histories begun so far, including removed ones.
     count: AtomicU32,
     /// When a peer last reported a change to a mount that this node did not share, as a

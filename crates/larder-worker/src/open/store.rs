@@ -302,7 +302,7 @@ impl Opener {
             widen(span)
         };
         let outcome = storage.read(&path.key, span, &condition).await?;
-        mount.cost.record_latency(self.clock.elapsed().saturating_sub(started));
+        mount.record_latency(started, self.clock.elapsed());
         Ok(match outcome {
             // The cached pages may be reusable, so discard the body and verify them instead.
             ReadOutcome::Content(Content { status, .. })

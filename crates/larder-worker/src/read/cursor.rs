@@ -74,6 +74,7 @@ impl ContentReader {
             file,
             rest: range,
             ahead: 0,
+            far_ahead: 0,
             next: NextSource::Pages { stretches: VecDeque::new(), fetch: None },
             sampled_to: 0,
             expected_miss: None,
@@ -145,7 +146,10 @@ pub(crate) struct ReadCursor {
     pub(super) file: FileVersion,
     pub(crate) content: FileContent,
     pub(super) rest: ByteRange,
+    /// How far beyond its range a fetch for this cursor continues.
     pub(crate) ahead: u64,
+    /// How far beyond its range parts may be started, if that is further.
+    pub(super) far_ahead: u64,
     /// Offset up to which the read has been reported to the cache size advisor.
     sampled_to: u64,
     pub(super) next: NextSource,
@@ -227,7 +231,6 @@ impl ReadCursor {
             self.sample_access();
             self.start_parts();
             if let NextSource::Fetch(fetch) = &self.next {
-                self.parallel.record_position(self.rest.start, fetch);
                 match fetch.step(self.rest.start).await {
                     FetchStep::Bytes(bytes, lease) => {
                         return Ok(Some(self.streamed_chunk(bytes, lease)));
@@ -362,6 +365,12 @@ impl ReadCursor {
         self.rest.end.saturating_add(self.read_ahead_limit()).min(self.content.length)
     }
 
+    /// Returns the end of all that parallel parts may fetch.
+    pub(super) fn far_end(&self) -> u64 {
+        let ahead = if self.read_ahead_limit() > 0 { self.far_ahead } else { 0 };
+        self.rest.end.saturating_add(ahead).min(self.content.length).max(self.wanted_end())
+    }
+
     /// Plans the fetch for a cache gap. It extends to the end of the requested range plus
     /// read-ahead, or only to the end of the first part if the range is fetched in parallel.
     fn plan_fetch(&self, first: ByteRange) -> Gap {
@@ -417,7 +426,7 @@ impl ReadCursor {
             (&self.file.mount, self.content),
             first,
             end,
-            self.wanted_end(),
+            self.wanted_end().max(end.min(self.far_end())),
         )
     }
 }

@@ -8,30 +8,33 @@
 //!
 //! More streams do not help if the reader or the disk is the bottleneck, so a part is started only
 //! if:
-//! - another stream would increase throughput (`ParallelismEstimator`);
+//! - another stream would increase throughput (`StreamController`);
 //! - the store's request budget has spare capacity;
 //! - memory is plentiful; and
 //! - the reader is waiting for data.
+//!
+//! Parts reach as far ahead as the streams need, but a reader may stop at any time. So beyond a
+//! fixed start, they reach only as far as it has read.
 
 use std::collections::VecDeque;
 
 use larder_core::{ByteRange, SEGMENT_SIZE};
 use larder_pages::RangePart;
 
-use super::cursor::{NextSource, ReadCursor};
-use crate::{miss::FetchReader, open::PART_SIZE};
+use super::cursor::{CursorPurpose, NextSource, ReadCursor};
+use crate::{miss::FetchReader, open::PART_SIZE, resident::disks};
 
-/// Maximum distance ahead of the reader at which a part is started. Limits buffering when the disk
-/// is slower than the store.
-const AHEAD_MAX: u64 = 32 * PART_SIZE;
-/// Maximum number of reserved parts per cursor. A part that is waiting for the disk keeps its store
-/// permit.
-const RESERVED_MAX: usize = 16;
+/// How far parts may reach ahead of any reader, whatever it has read and the cache can keep.
+const REACH_MIN: u64 = 16 * PART_SIZE;
+/// The size of a part if the reach is at least the second number. Each stream then spends less of
+/// its time waiting for a first byte, and there are still enough parts for many streams.
+const LONG_PART_SIZE: u64 = 2 * PART_SIZE;
+const LONG_PART_REACH_MIN: u64 = 64 * LONG_PART_SIZE;
 /// A reader that waits for data counts as faster than the store only after it has consumed this
 /// many bytes of a fetch. Even a slow reader has to wait for the first bytes.
 const CONSUMED_MIN: u64 = 256 << 10;
-/// A reader that has consumed this many bytes without waiting for data is considered slower than
-/// the store.
+/// A reader is considered slower than the store once it has consumed, without waiting, the parts
+/// that were started when it last waited, and this many bytes.
 const BYTES_WITHOUT_WAIT_MAX: u64 = 2 * PART_SIZE;
 
 /// The parts that a cursor has started ahead of its position.
@@ -40,8 +43,20 @@ pub(super) struct ParallelParts {
     reserved: VecDeque<FetchReader>,
     /// Offset up to which all data was found to be cached or in flight; zero before the first part.
     scheduled_to: u64,
-    /// Offset at which the reader last waited for the store.
-    waited_at: Option<u64>,
+    /// How far parts reached when the reader last waited for the store, or where it waited.
+    waited_for: Option<u64>,
+    /// Where the reader first followed a fetch.
+    began_at: Option<u64>,
+    /// How many bytes the cache can keep until they are read, once that was needed.
+    cache_room: Option<u64>,
+}
+
+/// Where a cursor may start parts now.
+#[derive(Debug, Clone, Copy)]
+struct Reach {
+    /// No part begins at or after this offset.
+    limit: u64,
+    part_size: u64,
 }
 
 /// Ranges requested from the store for a cursor. Their bytes count as misses even if the cursor
@@ -79,16 +94,17 @@ impl ParallelParts {
     }
 
     /// Records whether the reader has to wait for its current fetch at `position`.
-    pub(super) fn record_position(&mut self, position: u64, followed: &FetchReader) {
+    fn record_position(&mut self, position: u64, followed: &FetchReader) {
         let has_taken = position.saturating_sub(followed.range().start) >= CONSUMED_MIN;
+        self.began_at.get_or_insert(position);
         if has_taken && followed.would_wait(position) {
-            self.waited_at = Some(position);
+            self.waited_for = Some(position.max(self.scheduled_to));
         }
     }
 
     /// Returns whether the store is the bottleneck for a reader at `position`.
     fn waits_for_store(&self, position: u64) -> bool {
-        self.waited_at.is_some_and(|at| position.saturating_sub(at) <= BYTES_WITHOUT_WAIT_MAX)
+        self.waited_for.is_some_and(|at| position.saturating_sub(at) <= BYTES_WITHOUT_WAIT_MAX)
     }
 
     /// Drops reserved parts that lie behind the reader, which got that data from another source.
@@ -100,9 +116,11 @@ impl ParallelParts {
 }
 
 /// Returns the end of the part that begins at `start`. Parts end on multiples of [`PART_SIZE`], so
-/// that concurrent readers split a file identically, and are at least half that long.
-fn part_end(start: u64) -> u64 {
-    start.saturating_add(PART_SIZE / 2).next_multiple_of(PART_SIZE)
+/// that concurrent readers split a file alike. They are at least half that long, and long parts are
+/// no longer than their `size`.
+fn part_end(start: u64, size: u64) -> u64 {
+    let shortest = start.saturating_add(PART_SIZE / 2).next_multiple_of(PART_SIZE);
+    shortest.max(start.saturating_add(size) / size * size)
 }
 
 impl ReadCursor {
@@ -120,43 +138,43 @@ impl ReadCursor {
                 &self.file.path.key,
                 self.purpose.urgency(),
             );
-        may_split.then(|| part_end(start))
+        may_split.then(|| part_end(start, PART_SIZE))
     }
 
     /// Starts parts ahead of the reader as long as they are worthwhile.
     pub(super) fn start_parts(&mut self) {
         self.parallel.drop_passed(self.rest.start);
-        let follows = matches!(self.next, NextSource::Fetch(_));
-        if !follows && self.parallel.reserved.is_empty() {
-            return;
+        match &self.next {
+            NextSource::Fetch(fetch) => self.parallel.record_position(self.rest.start, fetch),
+            NextSource::Pages { .. } if self.parallel.reserved.is_empty() => return,
+            NextSource::Pages { .. } => {}
         }
         let wanted_end = self.wanted_end();
         let is_long = wanted_end.saturating_sub(self.rest.start) >= 2 * PART_SIZE;
         if !is_long || !self.parallel.waits_for_store(self.rest.start) {
             return;
         }
+        let (Reach { limit, part_size }, far_end) = (self.reach(), self.far_end());
         // Don't start another part while an earlier one is paused, for example waiting for memory.
-        if self.parallel.reserved.iter().any(FetchReader::is_paused) {
+        if !self.may_start_part(limit) || self.parallel.reserved.iter().any(FetchReader::is_paused)
+        {
             return;
         }
-        let width = self.file.mount.streams.target(self.source.clock.elapsed());
-        let reserved_max = RESERVED_MAX.min(2 * width);
-        let limit = wanted_end.min(self.rest.start.saturating_add(AHEAD_MAX));
-        while self.parallel.scheduled_to < limit
-            && self.parallel.reserved.len() < reserved_max
-            && self.source.fetcher.can_add_streams(
-                1,
-                &self.file.mount,
-                &self.file.path.key,
-                self.purpose.urgency(),
-            )
-        {
+        // The parts that start here have yet to take their permits.
+        let mut started = 0;
+        while self.may_start_part(limit) && self.has_spare_permits(started + 1) {
             let from = self.parallel.scheduled_to.max(self.split_current_fetch());
             let Some(gap) = self.next_gap(ByteRange::new(from, limit.max(from))) else {
                 self.parallel.scheduled_to = limit;
                 return;
             };
-            let end = part_end(gap.start);
+            let end = part_end(gap.start, part_size);
+            // Read-ahead moves on with each read. Don't follow it with a short part for each.
+            if end > far_end && gap.start >= self.rest.end && far_end < self.content.length {
+                self.parallel.scheduled_to = limit;
+                return;
+            }
+            let end = end.min(far_end);
             let gap = self.plan_fetch_up_to(gap, end);
             self.parallel.scheduled_to = gap.range.end.max(end.min(limit));
             let missing_to = |end| self.missing_to(gap.position, end);
@@ -166,6 +184,49 @@ impl ReadCursor {
                 self.parallel.scheduled_to = part_reader.range().end;
                 self.fetched.add(part_reader.range(), self.rest.start);
                 self.parallel.reserved.push_back(part_reader);
+                started += 1;
+            }
+        }
+    }
+
+    fn may_start_part(&self, limit: u64) -> bool {
+        let (mount, key) = (&self.file.mount, &self.file.path.key);
+        self.parallel.scheduled_to < limit
+            && self.source.fetcher.can_add_streams(1, mount, key, self.purpose.urgency())
+    }
+
+    fn has_spare_permits(&self, count: u32) -> bool {
+        self.file.mount.storage.has_spare_capacity(
+            &self.file.path.key,
+            count,
+            self.purpose.urgency(),
+        )
+    }
+
+    /// Returns how far ahead parts may begin, so that all streams stay busy while the reader waits
+    /// for the slowest.
+    fn reach(&mut self) -> Reach {
+        let streams = self.file.mount.streams.target(self.source.clock.elapsed()) as u64;
+        let distance = match 2 * streams * PART_SIZE {
+            wanted if wanted <= REACH_MIN => wanted,
+            wanted => (wanted / PART_SIZE * LONG_PART_SIZE).min(self.distance_max()).max(REACH_MIN),
+        };
+        let limit = self.far_end().min(self.rest.start.saturating_add(distance));
+        let is_long = limit - self.rest.start >= LONG_PART_REACH_MIN;
+        Reach { limit, part_size: if is_long { LONG_PART_SIZE } else { PART_SIZE } }
+    }
+
+    /// Returns how much may be fetched ahead of the reader without being wasted.
+    fn distance_max(&mut self) -> u64 {
+        let pages = &self.source.pages;
+        let mut cache_room =
+            || *self.parallel.cache_room.get_or_insert_with(|| disks::room_for_unread(pages));
+        match self.purpose {
+            CursorPurpose::Load | CursorPurpose::Prefetch(_) => cache_room(),
+            // The client has limited its read-ahead to what it has read, and takes it from the cache.
+            CursorPurpose::Read if self.far_ahead > 0 => cache_room(),
+            CursorPurpose::Read => {
+                self.rest.start - self.parallel.began_at.unwrap_or(self.rest.start)
             }
         }
     }
@@ -219,10 +280,12 @@ mod tests {
 
     #[test]
     fn part_boundaries_are_aligned() {
-        assert_eq!(part_end(0), PART_SIZE);
-        assert_eq!(part_end(PART_SIZE / 2), PART_SIZE);
+        assert_eq!(part_end(0, PART_SIZE), PART_SIZE);
+        assert_eq!(part_end(PART_SIZE, LONG_PART_SIZE), LONG_PART_SIZE);
+        assert_eq!(part_end(LONG_PART_SIZE, LONG_PART_SIZE), 2 * LONG_PART_SIZE);
+        assert_eq!(part_end(PART_SIZE / 2, PART_SIZE), PART_SIZE);
         assert_eq!(
-            part_end(PART_SIZE / 2 + 1),
+            part_end(PART_SIZE / 2 + 1, PART_SIZE),
             2 * PART_SIZE,
             "the first part is at least half the part size"
         );

@@ -24,6 +24,9 @@ use crate::{
     resources::Resources,
 };
 
+/// The most read-ahead that extends one request. Beyond that, only parallel parts read ahead.
+const FETCH_AHEAD_MAX: u64 = 16 << 20;
+
 /// Is told of the reads of clients and peers.
 pub(crate) trait ReadListener {
     /// Called before the range is read, and so while its prefetched bytes still count as unread.
@@ -103,7 +106,8 @@ impl Reader {
         // Read ahead to the end of a small file, which is cheaper than a second request.
         let small = if cursor.content.length <= SMALL_FILE_MAX { cursor.content.length } else { 0 };
         cursor.for_peer = request.for_peer;
-        cursor.ahead = request.ahead.max(small);
+        cursor.ahead = request.ahead.clamp(small, FETCH_AHEAD_MAX);
+        cursor.far_ahead = request.ahead;
         cursor.set_initial_fetch(opened.fetch);
         let outcome = cursor.outcome(opened.outcome);
         let (path, content, ahead) = (&request.path, cursor.content, cursor.ahead);

@@ -5,6 +5,9 @@ use larder_core::UnixMillis;
 use larder_pages::{DiskUsage, DrainState, PageStore, ScrubProgress};
 use larder_protocol::wire::message::{DiskReport, DiskState, ScrubReport};
 
+/// New pages stay in the eviction policy's window while they take less than the cache divided by this.
+pub(crate) const UNREAD_DIVISOR: u64 = 200;
+
 pub(crate) fn report(disk: &DiskUsage, now: UnixMillis) -> DiskReport {
     DiskReport {
         directory: disk.path.display().to_string(),
@@ -21,6 +24,15 @@ pub(crate) fn report(disk: &DiskUsage, now: UnixMillis) -> DiskReport {
 pub(crate) fn capacity(pages: &PageStore) -> u64 {
     let usage = pages.usage();
     usage.iter().filter(|disk| is_in_service(disk)).map(|disk| disk.capacity.0).sum()
+}
+
+/// Returns how many bytes one reader may fetch ahead, so that the cache keeps them until they are
+/// read: a quarter of its free space, or what the eviction policy takes in without a contest.
+pub(crate) fn room_for_unread(pages: &PageStore) -> u64 {
+    let room = |disk: &DiskUsage| {
+        (disk.limit.0.saturating_sub(disk.resident.0) / 4).max(disk.limit.0 / UNREAD_DIVISOR)
+    };
+    pages.usage().iter().filter(|disk| is_in_service(disk)).map(room).sum()
 }
 
 fn scrub(scrubbed: ScrubProgress, now: UnixMillis) -> ScrubReport {

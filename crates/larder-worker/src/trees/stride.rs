@@ -14,6 +14,7 @@ use super::{
     sample::FileKinds,
     walk::Walk,
 };
+use crate::resident::disks::UNREAD_DIVISOR;
 
 /// The reads from which the stride is derived, and how many of them must be among the listed files.
 const RECENT_READS: usize = 16;
@@ -25,9 +26,7 @@ const READS_FOR_FIRST_PAGE: u64 = 2 * READS_MIN;
 const READS_PER_PAGE: u64 = 125;
 /// The most files that are loaded ahead of the reader. They are at most half of those it has read.
 const FILES_AHEAD_MAX: usize = 64;
-/// Their size is at most the room divided by this, so that they stay in the eviction policy's
-/// window until they are read, and at most the second number.
-const ROOM_DIVISOR: u64 = 200;
+/// Their greatest size, however large the eviction policy's window is.
 const BYTES_AHEAD_MAX: u64 = 512 << 20;
 /// Maximum number of listed files that are kept.
 const UPCOMING_MAX: usize = 16_384;
@@ -160,7 +159,7 @@ impl TreeRun {
         if ranks.len() * 4 < on_stride * 3 {
             return Vec::new();
         }
-        let mut room = (self.room.bytes / ROOM_DIVISOR).min(BYTES_AHEAD_MAX);
+        let mut room = (self.room.bytes / UNREAD_DIVISOR).min(BYTES_AHEAD_MAX);
         let next = similar().skip(last + stride).step_by(stride).filter(is_own).take(files_max);
         next.take_while(|it| {
             let has_room = room > 0;

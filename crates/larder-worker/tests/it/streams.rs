@@ -205,13 +205,13 @@ async fn paused_parts_resume_when_memory_is_freed() {
 /// With as many readers as useful streams, each reader uses one stream.
 #[tokio::test]
 async fn reads_are_not_split_with_many_readers() {
-    let (fixture, _link) = new_fixture(CHUNK, Duration::ZERO);
+    let (fixture, _link) = new_fixture(CHUNK, CHUNK / 2);
     for key in ["first", "second"] {
-        read_cold(&fixture, key, 64).await;
+        read_cold(&fixture, key, 32).await;
     }
     let bytes = random_bytes(24 << 20, 3);
     let mut bodies = Vec::new();
-    for at in 0..16 {
+    for at in 0..4 {
         let key = format!("{at}");
         fixture.put(&key, &bytes);
         let mut body = fixture.worker.read(request(&key, RangeSpec::All)).await.unwrap().body;

@@ -226,7 +226,8 @@ impl Fetch {
         state.readers.insert(reader, position);
         if presence == ReaderPresence::Reserved {
             state.reservations += 1;
-            state.retains = true;
+            // A load needs only to know that the pages are cached.
+            state.retains |= urgency == Urgency::Foreground;
         }
         let driver = state.driver.take();
         drop(state);

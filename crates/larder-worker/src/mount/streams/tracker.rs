@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Measures how fast one body arrives.
+//!
+//! Only the time spent waiting for bytes counts, so slow work on this machine is not attributed to
+//! the store. A body is measured from the end of its first wait: that is the store's latency, and
+//! what comes before it was in the socket already.
+
+use std::{
+    future::{Future, poll_fn},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use larder_core::Clock;
+
+use super::controller::{Phase, StreamController};
+
+/// Minimum size of a body that counts as a stream. The time of a shorter one is mostly latency.
+pub(super) const LONG_BODY: u64 = 2 << 20;
+
+/// Reports the progress of one body to its store's controller.
+#[derive(Debug)]
+pub(crate) struct StreamTracker {
+    /// `None` for a body that is not measured.
+    controller: Option<Arc<StreamController>>,
+    phase: Phase,
+}
+
+impl StreamTracker {
+    /// Tracks a body of at most `length` bytes that is waiting for its first byte.
+    pub(crate) fn new(controller: &Arc<StreamController>, length: u64) -> Self {
+        let controller = (length >= LONG_BODY).then(|| Arc::clone(controller));
+        let mut stream = Self { controller, phase: Phase::Paused };
+        stream.begin();
+        stream
+    }
+
+    /// Returns a tracker that measures nothing, for a body from a peer.
+    pub(crate) fn uncounted() -> Self {
+        Self { controller: None, phase: Phase::Paused }
+    }
+
+    /// Records that a request was sent.
+    pub(crate) fn begin(&mut self) {
+        self.set(Phase::Starting);
+    }
+
+    /// Records that the reader is behind or the body failed.
+    pub(crate) fn pause(&mut self) {
+        self.set(Phase::Paused);
+    }
+
+    /// Awaits `next`, and records the wait and the bytes received, as given by `length`.
+    pub(crate) async fn measure<T>(
+        &mut self,
+        clock: &Clock,
+        length: impl Fn(&T) -> u64,
+        next: impl Future<Output = T>,
+    ) -> T {
+        if self.controller.is_none() {
+            return next.await;
+        }
+        if self.phase == Phase::Paused {
+            self.set(Phase::Starting);
+        }
+        let mut next = pin!(next);
+        let mut waiting_since = None;
+        let output = poll_fn(|context| {
+            let polled = next.as_mut().poll(context);
+            if polled.is_pending() {
+                waiting_since.get_or_insert_with(|| clock.elapsed());
+            }
+            polled
+        })
+        .await;
+        let now = clock.elapsed();
+        self.receive(length(&output), waiting_since.map(|it| now.saturating_sub(it)), now);
+        output
+    }
+
+    /// Records that bytes have arrived, at once or after a wait.
+    pub(super) fn receive(&mut self, bytes: u64, waited: Option<Duration>, now: Duration) {
+        match (self.phase, &self.controller) {
+            (Phase::Arriving, Some(controller)) => {
+                controller.record_bytes(bytes, waited.unwrap_or_default(), now);
+            }
+            _ if waited.is_some() => self.set(Phase::Arriving),
+            _ => {}
+        }
+    }
+
+    fn set(&mut self, phase: Phase) {
+        if let Some(controller) = self.controller.as_ref().filter(|_| self.phase != phase) {
+            controller.change_phase(std::mem::replace(&mut self.phase, phase), phase);
+        }
+    }
+}
+
+impl Drop for StreamTracker {
+    fn drop(&mut self) {
+        self.pause();
+    }
+}
