@@ -14,7 +14,7 @@ use larder_bench::{
         fuse_read, growth, jobs, memory, miss, mount, noise, pages, parquet,
         plan::{Effort, Plan, RealOrigin},
         programs, restart, rights, s3_get, scale, small_files, snapshot, stat, steps, store_proxy,
-        streams, tables, training, trees, walk, warm_mount, write,
+        streams, tables, training, trees, walk, warm_mount, wide_link, write,
     },
     policy,
     process::larder::Store,
@@ -100,6 +100,8 @@ enum Benchmark {
     FastLink,
     /// A large cold GET from a store with low per-stream bandwidth.
     Streams,
+    /// Large cold reads from a store that limits only each connection. Not part of `all`.
+    WideLink,
     /// Loading a tree of small files, compared with `cp -r`.
     SmallFiles,
     /// Copying cold small files from the mount, compared with sequential GETs.
@@ -174,7 +176,7 @@ fn main() -> ExitCode {
 }
 
 /// The benchmarks in the order that `all` runs them, starting with those of the harness itself.
-const BENCHES: [(Benchmark, Measure); 34] = [
+const BENCHES: [(Benchmark, Measure); 35] = [
     (Benchmark::Noise, noise::measure),
     (Benchmark::StoreProxy, store_proxy::measure),
     (Benchmark::Stat, stat::measure),
@@ -196,6 +198,7 @@ const BENCHES: [(Benchmark, Measure); 34] = [
     (Benchmark::Miss, miss::measure),
     (Benchmark::FastLink, fast_link::measure),
     (Benchmark::Streams, streams::measure),
+    (Benchmark::WideLink, wide_link::measure),
     (Benchmark::SmallFiles, small_files::measure),
     (Benchmark::Walk, walk::measure),
     (Benchmark::Write, write::measure),
@@ -211,9 +214,10 @@ const BENCHES: [(Benchmark, Measure); 34] = [
     (Benchmark::Training, training::measure),
 ];
 /// The benchmarks that `all` leaves out, because they need further programs or take long.
-const NOT_IN_ALL: [Benchmark; 6] = [
+const NOT_IN_ALL: [Benchmark; 7] = [
     Benchmark::Baseline,
     Benchmark::FullCache,
+    Benchmark::WideLink,
     Benchmark::Jobs,
     Benchmark::Trees,
     Benchmark::Training,

@@ -40,4 +40,5 @@ pub mod training;
 pub mod trees;
 pub mod walk;
 pub mod warm_mount;
+pub mod wide_link;
 pub mod write;
