@@ -71,8 +71,8 @@ impl Fetcher {
         // Register the stream before spawning the task, so that it already counts when the next
         // read decides whether to fetch in parallel.
         let length = fetch.stop() - fetch.start;
-        // Give a transfer from a peer a throwaway controller, so that it does not affect the store's
-        // throughput estimates.
+        // Give a transfer from a peer a throwaway controller, so that it does not affect the
+        // measurements of the store.
         let streams = match fetch.selector.source() {
             FetchSource::Store | FetchSource::Holders => Arc::clone(&file.mount.streams),
             FetchSource::Peer(_) => Arc::default(),

@@ -247,7 +247,7 @@ impl Mount {
         if copies { AtomicCreate::UploadOrCopy } else { AtomicCreate::Upload }
     }
 
-    /// Records that the first byte of a response has arrived `now`, to a request that was `sent` then.
+    /// Records that the response to a request that was `sent` at that time has begun `now`.
     pub(crate) fn record_latency(&self, sent: Duration, now: Duration) {
         self.cost.record_latency(now.saturating_sub(sent));
         self.streams.record_latency(now.saturating_sub(sent), now);

@@ -24,7 +24,7 @@ use larder_pages::RangePart;
 use super::cursor::{CursorPurpose, NextSource, ReadCursor};
 use crate::{miss::FetchReader, open::PART_SIZE, resident::disks};
 
-/// How far parts may reach ahead of any reader, whatever it has read and the cache can keep.
+/// How far parts may reach within a cursor's own range, however little it has read.
 const REACH_MIN: u64 = 16 * PART_SIZE;
 /// The size of a part if the reach is at least the second number. Each stream then spends less of
 /// its time waiting for a first byte, and there are still enough parts for many streams.
@@ -207,28 +207,29 @@ impl ReadCursor {
     /// for the slowest.
     fn reach(&mut self) -> Reach {
         let streams = self.file.mount.streams.target(self.source.clock.elapsed()) as u64;
-        let distance = match 2 * streams * PART_SIZE {
-            wanted if wanted <= REACH_MIN => wanted,
-            wanted => (wanted / PART_SIZE * LONG_PART_SIZE).min(self.distance_max()).max(REACH_MIN),
-        };
+        let is_wide = 2 * streams * PART_SIZE > REACH_MIN;
+        let wanted = 2 * streams * if is_wide { LONG_PART_SIZE } else { PART_SIZE };
+        let least =
+            if self.reads_ahead() { self.wanted_end() - self.rest.start } else { REACH_MIN };
+        let distance =
+            if wanted <= least { wanted } else { self.distance_max().clamp(least, wanted) };
         let limit = self.far_end().min(self.rest.start.saturating_add(distance));
         let is_long = limit - self.rest.start >= LONG_PART_REACH_MIN;
         Reach { limit, part_size: if is_long { LONG_PART_SIZE } else { PART_SIZE } }
     }
 
+    /// Returns whether later reads of an open file take the parts, from the cache. Their client has
+    /// limited the read-ahead by what it has read.
+    fn reads_ahead(&self) -> bool {
+        self.far_ahead > 0
+    }
+
     /// Returns how much may be fetched ahead of the reader without being wasted.
     fn distance_max(&mut self) -> u64 {
-        let pages = &self.source.pages;
-        let mut cache_room =
-            || *self.parallel.cache_room.get_or_insert_with(|| disks::room_for_unread(pages));
-        match self.purpose {
-            CursorPurpose::Load | CursorPurpose::Prefetch(_) => cache_room(),
-            // The client has limited its read-ahead to what it has read, and takes it from the cache.
-            CursorPurpose::Read if self.far_ahead > 0 => cache_room(),
-            CursorPurpose::Read => {
-                self.rest.start - self.parallel.began_at.unwrap_or(self.rest.start)
-            }
+        if self.purpose == CursorPurpose::Read && !self.reads_ahead() {
+            return self.rest.start - self.parallel.began_at.unwrap_or(self.rest.start);
         }
+        *self.parallel.cache_room.get_or_insert_with(|| disks::room_for_unread(&self.source.pages))
     }
 
     /// Splits off the remainder of the current fetch if possible, and returns where that fetch

@@ -5,7 +5,7 @@ use larder_core::UnixMillis;
 use larder_pages::{DiskUsage, DrainState, PageStore, ScrubProgress};
 use larder_protocol::wire::message::{DiskReport, DiskState, ScrubReport};
 
-/// New pages stay in the eviction policy's window while they take less than the cache divided by this.
+/// New pages stay in the eviction policy's window up to the cache's size divided by this.
 pub(crate) const UNREAD_DIVISOR: u64 = 200;
 
 pub(crate) fn report(disk: &DiskUsage, now: UnixMillis) -> DiskReport {

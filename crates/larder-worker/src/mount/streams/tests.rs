@@ -26,7 +26,7 @@ struct Model {
 }
 
 impl Model {
-    /// Fetches 4 MiB on each allowed stream, but at least one for each reader. Returns their number.
+    /// Fetches 4 MiB on each allowed stream, at least one for each reader. Returns their number.
     fn round(&mut self, store: Store, readers: usize) -> usize {
         let count = self.controller.target(self.now).max(readers);
         let mut bodies: Vec<_> =
