@@ -1,22 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 //! In-memory state of directory listings. This module does no I/O.
 //!
-//! - `pages` caches listing pages.
+//! - `page` is one listing page, and `pages` caches them.
 //! - `flat` compares the page of a directory with a flat listing that includes it.
 //! - `page_ends` remembers how flat listings were divided into pages.
 //! - `served` tracks the file versions that cached pages have shown to query planners.
 
 mod flat;
+mod page;
 mod page_ends;
 mod pages;
 mod served;
 mod state;
 mod walks;
 
+pub(crate) use page::{CachedListing, ListingCoverage, ListingLookup, is_same_content};
 pub(crate) use page_ends::{PageEnd, PageEnds};
-pub(crate) use pages::{
-    CachedListing, ListKey, ListingCache, ListingCoverage, ListingLookup, is_same_content,
-};
+pub(crate) use pages::{ListKey, ListingCache};
 pub(crate) use served::{PLAN_LIFETIME, ServedVersions};
 pub(crate) use state::ListingState;
 pub(crate) use walks::Walks;
