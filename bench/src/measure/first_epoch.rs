@@ -20,8 +20,8 @@ use crate::{
 
 const DIRECTORIES: usize = 20;
 const FILES: FileSet = FileSet { size: 4 << 10, count: 1_000 };
-/// A reference reads only for this many seconds, because its rate does not change.
-const REFERENCE_SECONDS: &str = "10";
+/// JuiceFS reads only for this many seconds, because its rate does not change.
+const PEER_SECONDS: &str = "10";
 
 /// The case, the figure, the goal and the floor of each result of a round.
 const FIGURES: [(&str, &str, Bound, Bound); 2] = [
@@ -39,24 +39,23 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let store = RemoteStore::start(plan, folder.path(), &files)?;
     let juicefs = Peer::all(plan, &store)?.into_iter().find(|it| matches!(it, Peer::JuiceFs(_)));
     store.proxy.set_pace(&DISTANT)?;
-    let on_build = |program: &Path, limit| {
+    let on_build = |program: &Path| {
         let home = plan.scratch_folder()?;
         let (folder, mount) = (home.path().join("larder"), home.path().join("mount"));
         let options = CacheOptions { folder, fuse: Some(mount.clone()), memory_group: None };
         let _larder = store.start_build(program, options, &LaunchOptions::default())?;
-        run(&store, &mount.join(MOUNT), limit)
+        run(&store, &mount.join(MOUNT), "inf")
     };
-    let rounds =
-        (0..plan.rounds()).map(|_| on_build(&plan.larder, "inf")).collect::<Result<Vec<_>>>()?;
+    let rounds = (0..plan.rounds()).map(|_| on_build(&plan.larder)).collect::<Result<Vec<_>>>()?;
     // The latency alone decides the time of a reference, so one round is enough.
     let mut references = Vec::new();
     for (name, program) in plan.builds().skip(1) {
-        references.push((name, on_build(program, REFERENCE_SECONDS)?));
+        references.push((name, on_build(program)?));
     }
     if let Some(peer) = juicefs {
         references.push((
             peer.name().into(),
-            run(&store, &peer.mount(plan, &store)?.root, REFERENCE_SECONDS)?,
+            run(&store, &peer.mount(plan, &store)?.root, PEER_SECONDS)?,
         ));
     }
     let row = |case: String, figure, at: usize| Row {

@@ -108,7 +108,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 
 fn run(plan: &Plan, store: &RemoteStore, program: &Path) -> Result<Vec<Figure>> {
     let home = plan.scratch_folder()?;
-    let (folder, mount) = (home.path().join("larder"), home.path().join("mount"));
+    let folder = home.path().join("larder");
+    let mount = home.path().join("mount");
     let options = CacheOptions { folder, fuse: Some(mount.clone()), memory_group: None };
     let launch = LaunchOptions { cache: CACHE, ..LaunchOptions::default() };
     let larder = store.start_build(program, options, &launch)?;
@@ -138,7 +139,8 @@ impl Site<'_> {
         let bill = self.bill()? / CLASSES.count() as f64;
         let later = pinned_rate()?;
         let direct = PINNED.rate(&self.store.direct, BUCKET, 1_000)?;
-        let (pinned, epoch) = ("a pinned dataset over S3", "a long epoch of 1,000 loaded classes");
+        let pinned = "a pinned dataset over S3";
+        let epoch = "a long epoch of 1,000 loaded classes";
         Ok(vec![
             Figure::new(pinned, "files / s, to the store's", later).against(direct),
             Figure::new(pinned, "files / s, to the first minute's", later)
@@ -178,7 +180,9 @@ impl Site<'_> {
         };
         let read_tree =
             |root: &Path| CLIENTS.run("programs.py", &[&"read_tree", &root.join("python")], None);
-        let (mount, disk, unit) = (&*self.root, &*self.store.files, "seconds, to a local disk's");
+        let mount = &*self.root;
+        let disk = &*self.store.files;
+        let unit = "seconds, to a local disk's";
         Ok(vec![
             Figure::new("a cached 512 MiB", unit, read_large(mount, "mount")?)
                 .against(read_large(disk, "disk")?),
@@ -236,8 +240,13 @@ impl Dataset {
         paths.sort_by_cached_key(|_| random.next());
         let requests = paths.iter().take(limit).map(|path| server.get(path, files.size));
         let requests = requests.collect::<Result<Vec<_>>>()?;
-        let (address, connections) = (server.address, CONNECTIONS);
-        let done = Load { address, requests: &requests, connections, until: Until::Once }.run()?;
+        let load = Load {
+            address: server.address,
+            requests: &requests,
+            connections: CONNECTIONS,
+            until: Until::Once,
+        };
+        let done = load.run()?;
         Ok(done.requests as f64 / done.wall.as_secs_f64())
     }
 }
