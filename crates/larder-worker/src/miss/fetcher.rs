@@ -199,7 +199,7 @@ impl Fetcher {
         mount.streams.should_add(more as usize, self.clock.elapsed())
             && !self.is_memory_low()
             && !(urgency == Urgency::Bulk && self.pages.is_backlogged(None))
-            && mount.storage.has_spare_capacity(key, more, urgency)
+            && mount.storage.has_spare_capacity(key, more + mount.streams.unsent(), urgency)
     }
 
     /// Computes the range of one request by merging the first gap with later gaps up to `end`.

@@ -160,9 +160,7 @@ impl ReadCursor {
         {
             return;
         }
-        // The parts that start here have yet to take their permits.
-        let mut started = 0;
-        while self.may_start_part(limit) && self.has_spare_permits(started + 1) {
+        while self.may_start_part(limit) {
             let from = self.parallel.scheduled_to.max(self.split_current_fetch());
             let Some(gap) = self.next_gap(ByteRange::new(from, limit.max(from))) else {
                 self.parallel.scheduled_to = limit;
@@ -184,7 +182,6 @@ impl ReadCursor {
                 self.parallel.scheduled_to = part_reader.range().end;
                 self.fetched.add(part_reader.range(), self.rest.start);
                 self.parallel.reserved.push_back(part_reader);
-                started += 1;
             }
         }
     }
@@ -193,14 +190,6 @@ impl ReadCursor {
         let (mount, key) = (&self.file.mount, &self.file.path.key);
         self.parallel.scheduled_to < limit
             && self.source.fetcher.can_add_streams(1, mount, key, self.purpose.urgency())
-    }
-
-    fn has_spare_permits(&self, count: u32) -> bool {
-        self.file.mount.storage.has_spare_capacity(
-            &self.file.path.key,
-            count,
-            self.purpose.urgency(),
-        )
     }
 
     /// Returns how far ahead parts may begin, so that all streams stay busy while the reader waits

@@ -87,6 +87,17 @@ async fn parallel_streams_speed_up_a_slow_store() {
 }
 
 #[tokio::test]
+async fn a_load_leaves_half_of_the_permits_to_other_reads() {
+    let options =
+        FixtureOptions { rate: Some(1_000_000), permits: 16, ..FixtureOptions::default() };
+    let (fixture, link) = new_fixture_with(options, Duration::ZERO, (CHUNK, Duration::ZERO));
+    read_cold(&fixture, "first", 8).await;
+    fixture.put("loaded", &random_bytes(96 << 20, 7));
+    fixture.worker.load(LoadRequest::whole(path("loaded"))).await.unwrap();
+    assert_eq!(link.peak_waiting.load(Ordering::SeqCst), 8);
+}
+
+#[tokio::test]
 async fn short_reads_are_not_split() {
     let (fixture, _link) = new_fixture(CHUNK, Duration::ZERO);
     read_cold(&fixture, "first", 64).await;

@@ -21,7 +21,8 @@ pub(crate) struct StreamController(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The bodies that wait for their first byte, and those that are arriving.
+    /// The number of bodies in each phase.
+    unsent: usize,
     starting: usize,
     arriving: usize,
     levels: Levels,
@@ -35,6 +36,8 @@ struct State {
 pub(super) enum Phase {
     /// The reader is behind, or the body has failed or ended.
     Paused,
+    /// Its task has yet to send the request, so it holds no permit.
+    Unsent,
     /// It waits for its first byte, or reads what the socket has buffered during a pause.
     Starting,
     Arriving,
@@ -45,7 +48,12 @@ impl StreamController {
     pub(crate) fn should_add(&self, more: usize, now: Duration) -> bool {
         let mut state = self.0.lock();
         let width = state.width(now);
-        width > 1 && state.starting + state.arriving + more <= width
+        width > 1 && state.unsent + state.starting + state.arriving + more <= width
+    }
+
+    /// Returns the number of requests that are about to take a permit.
+    pub(crate) fn unsent(&self) -> u32 {
+        self.0.lock().unsent as u32
     }
 
     /// Returns the number of streams that is worthwhile or worth probing.
@@ -77,8 +85,10 @@ impl StreamController {
 
     pub(super) fn change_phase(&self, from: Phase, to: Phase) {
         let mut state = self.0.lock();
+        state.unsent += usize::from(to == Phase::Unsent);
         state.starting += usize::from(to == Phase::Starting);
         state.arriving += usize::from(to == Phase::Arriving);
+        state.unsent -= usize::from(from == Phase::Unsent);
         state.starting -= usize::from(from == Phase::Starting);
         state.arriving -= usize::from(from == Phase::Arriving);
     }

@@ -31,6 +31,7 @@ impl Model {
         let count = self.controller.target(self.now).max(readers);
         let mut bodies: Vec<_> =
             (0..count).map(|_| StreamTracker::new(&self.controller, LONG_BODY)).collect();
+        bodies.iter_mut().for_each(StreamTracker::begin);
         let load = (count as u64 / store.workers).max(1);
         let latency = Duration::from_millis(store.latency_ms * load * load);
         self.now += latency;

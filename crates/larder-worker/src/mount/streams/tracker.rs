@@ -28,11 +28,11 @@ pub(crate) struct StreamTracker {
 }
 
 impl StreamTracker {
-    /// Tracks a body of at most `length` bytes that is waiting for its first byte.
+    /// Tracks a body of at most `length` bytes that is about to be requested or read.
     pub(crate) fn new(controller: &Arc<StreamController>, length: u64) -> Self {
         let controller = (length >= LONG_BODY).then(|| Arc::clone(controller));
         let mut stream = Self { controller, phase: Phase::Paused };
-        stream.begin();
+        stream.set(Phase::Unsent);
         stream
     }
 
@@ -61,7 +61,7 @@ impl StreamTracker {
         if self.controller.is_none() {
             return next.await;
         }
-        if self.phase == Phase::Paused {
+        if self.phase != Phase::Arriving {
             self.set(Phase::Starting);
         }
         let mut next = pin!(next);
