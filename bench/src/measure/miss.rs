@@ -27,7 +27,7 @@ use crate::{
     },
     process::{
         cpu::cpu_seconds,
-        larder::{Larder, Settings, Store},
+        larder::{Larder, LaunchOptions, Settings, Store},
         nginx::Nginx,
         store_proxy::StoreProxy,
     },
@@ -258,14 +258,20 @@ fn start_setup(plan: &Plan, folder: &Path, origin: &Origin) -> Result<Setup> {
     let home = folder.join("near");
     fs::create_dir_all(&home)?;
     let store = Store { address: proxy.listen, keys: origin.store.keys.clone() };
-    let larder = Larder::start(&Settings {
+    // Prefetching would serve later GETs from the cache.
+    let config = home.with_extension("toml");
+    fs::write(&config, "[[rules]]\npath = '/'\nprefetch = false\n")?;
+    let arguments = vec![format!("--config={}", config.display())];
+    let settings = Settings {
         program: &plan.larder,
         folder: home,
         mount: (MOUNT, format!("s3://{}", origin.bucket)),
         store: Some(store),
         fuse: None,
         memory_group: None,
-    })?;
+    };
+    let larder =
+        Larder::start_with(&settings, &LaunchOptions { arguments, ..LaunchOptions::default() })?;
     let direct = Signer { address: proxy.listen, keys: origin.store.keys.clone() };
     let home = folder.join("bare");
     fs::create_dir_all(&home)?;

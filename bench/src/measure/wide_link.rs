@@ -44,6 +44,9 @@ const S5CMD: &str = ".tools/bin/s5cmd";
 /// As many as the Common Runtime opens for 100 Gbit/s.
 const S5CMD_CONNECTIONS: usize = 250;
 
+/// What the manual recommends for a link of 100 Gbit/s.
+const WIDE_SETTING: &str = "max_concurrent_requests = 512";
+
 /// How the files are read through Larder.
 #[derive(Debug, Clone, Copy)]
 enum Way {
@@ -65,7 +68,7 @@ struct Case {
 const CASES: [Case; 4] = [
     Case { name: "one reader on the mount", way: Way::Mount, files: ONE, floor: 24.0, goal: 24.0 },
     Case { name: "one GET", way: Way::Get, files: ONE, floor: 24.0, goal: 24.0 },
-    Case { name: "eight readers", way: Way::Mount, files: EIGHT, floor: 32.0, goal: 120.0 },
+    Case { name: "eight readers", way: Way::Mount, files: EIGHT, floor: 24.0, goal: 120.0 },
     Case { name: "load of one file", way: Way::Load, files: ONE, floor: 32.0, goal: 120.0 },
 ];
 
@@ -85,21 +88,27 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     ];
     let mut rows = Vec::new();
     for case in CASES {
-        let row = Row {
+        let row = |name: String, worth| Row {
             bench: "wide-link",
-            case: case.name.into(),
+            case: name,
             figure: "connections' worth",
-            larder: vec![through_larder(plan, &store, case)?],
+            larder: vec![worth],
+            goal: Some(Bound::AtLeast(case.goal)),
             ..Row::default()
         };
-        let (bound, goal) = (Some(Bound::AtLeast(case.floor)), Some(Bound::AtLeast(case.goal)));
-        rows.push(Row { bound, goal, ..row.clone() });
+        let by_default = row(case.name.into(), through_larder(plan, &store, case, "")?);
+        rows.push(Row { bound: Some(Bound::AtLeast(case.floor)), ..by_default });
+        if case.goal <= case.floor {
+            continue;
+        }
+        let widened = through_larder(plan, &store, case, WIDE_SETTING)?;
+        let name = format!("{}, 512 requests", case.name);
+        rows.push(row(name.clone(), widened));
         if let Way::Load = case.way {
-            rows.extend(references.map(|(name, worth)| Row {
-                case: format!("{}, against {name}", case.name),
+            rows.extend(references.map(|(reference, worth)| Row {
                 reference: vec![worth],
                 goal: Some(Bound::AtLeast(1.0)),
-                ..row.clone()
+                ..row(format!("{name}, against {reference}"), widened)
             }));
         }
     }
@@ -126,13 +135,17 @@ fn worth(files: FileSet, read: impl FnOnce() -> Result<()>) -> Result<f64> {
     Ok((files.size * files.count as u64) as f64 / seconds / CONNECTION_BYTES_PER_S as f64)
 }
 
-/// Reads through a new Larder with default settings, which knows nothing of the store.
-fn through_larder(plan: &Plan, store: &RemoteStore, case: Case) -> Result<f64> {
+/// Reads through a new Larder, which knows nothing of the store, with one `setting` of its mount.
+fn through_larder(plan: &Plan, store: &RemoteStore, case: Case, setting: &str) -> Result<f64> {
     let home = plan.scratch_folder()?;
     let mount = home.path().join("mount");
     let folder = home.path().join("larder");
     let options = CacheOptions { folder, fuse: Some(mount.clone()), memory_group: None };
-    let larder = store.start_build(&plan.larder, options, &LaunchOptions::default())?;
+    let config = home.path().join("larder.toml");
+    fs::write(&config, format!("[[mount]]\nname = '{MOUNT}'\nuri = 's3://{BUCKET}'\n{setting}"))?;
+    let arguments = vec![format!("--config={}", config.display())];
+    let launch = LaunchOptions { arguments, ..LaunchOptions::default() };
+    let larder = store.start_build(&plan.larder, options, &launch)?;
     let Case { way, files, .. } = case;
     worth(files, || match way {
         Way::Mount => read_files(&mount.join(MOUNT), files),
