@@ -7,7 +7,7 @@
 //! above it.
 //!
 //! A range is listed when one of its files is expiring, and either
-//! - more files than a page costs were used in it since its last listing, or
+//! - clearly more files than a page costs were used in it since its last listing, or
 //! - files are expiring all over the directory, at a rate that promises as much. This is a bet,
 //!   and so is the discovery of a range.
 //!
@@ -24,8 +24,9 @@ use crate::listing_cache::PageEnd;
 /// Amounts are in twentieths of a single request.
 const REQUEST: i64 = 20;
 const PAGE_PRICE: i64 = 250;
-/// The number of files in a range from which listing it is cheaper than asking for each.
-const BREAK_EVEN: u64 = 13;
+/// The number of files in a range from which listing it is cheaper than asking for each. A page
+/// costs 12.5 requests, but about a third of the files that are used would have been fresh anyway.
+const BREAK_EVEN: u64 = 19;
 /// The overdraft of an account, and the most that it can save up, in pages.
 const OVERDRAFT_PAGES: i64 = 32;
 /// The expiring files after which a directory's first bet is placed, and those for each further
