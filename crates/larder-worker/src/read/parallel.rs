@@ -57,6 +57,8 @@ struct Reach {
     /// No part begins at or after this offset.
     limit: u64,
     part_size: u64,
+    /// Short gaps take no stream, so their number needs a limit of its own.
+    parts_max: usize,
 }
 
 /// Ranges requested from the store for a cursor. Their bytes count as misses even if the cursor
@@ -154,13 +156,14 @@ impl ReadCursor {
         if !is_long || !self.parallel.waits_for_store(self.rest.start) {
             return;
         }
-        let (Reach { limit, part_size }, far_end) = (self.reach(), self.far_end());
+        let Reach { limit, part_size, parts_max } = self.reach();
+        let far_end = self.far_end();
         // Don't start another part while an earlier one is paused, for example waiting for memory.
         if !self.may_start_part(limit) || self.parallel.reserved.iter().any(FetchReader::is_paused)
         {
             return;
         }
-        while self.may_start_part(limit) {
+        while self.parallel.reserved.len() < parts_max && self.may_start_part(limit) {
             let from = self.parallel.scheduled_to.max(self.split_current_fetch());
             let Some(gap) = self.next_gap(ByteRange::new(from, limit.max(from))) else {
                 self.parallel.scheduled_to = limit;
@@ -204,7 +207,8 @@ impl ReadCursor {
             if wanted <= least { wanted } else { self.distance_max().clamp(least, wanted) };
         let limit = self.far_end().min(self.rest.start.saturating_add(distance));
         let is_long = limit - self.rest.start >= LONG_PART_REACH_MIN;
-        Reach { limit, part_size: if is_long { LONG_PART_SIZE } else { PART_SIZE } }
+        let part_size = if is_long { LONG_PART_SIZE } else { PART_SIZE };
+        Reach { limit, part_size, parts_max: 2 * streams as usize }
     }
 
     /// Returns whether later reads of an open file take the parts, from the cache. Their client has
