@@ -48,3 +48,25 @@ impl ConnectionThreads {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::HashSet, future::pending, sync::mpsc};
+
+    use super::*;
+
+    #[test]
+    fn open_connections_are_spread_over_all_threads() {
+        let threads = ConnectionThreads::start().expect("threads can be started");
+        let (sender, receiver) = mpsc::channel();
+        for _ in &threads.0 {
+            let sender = sender.clone();
+            threads.spawn(async move {
+                sender.send(thread::current().id()).expect("the test is waiting");
+                pending().await
+            });
+        }
+        let used: HashSet<_> = receiver.iter().take(threads.0.len()).collect();
+        assert!(used.len() >= THREADS_MIN && used.len() == threads.0.len());
+    }
+}
