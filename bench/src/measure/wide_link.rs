@@ -47,7 +47,7 @@ const S5CMD_CONNECTIONS: usize = 250;
 /// What the manual recommends for a link of 100 Gbit/s.
 const WIDE_SETTING: &str = "max_concurrent_requests = 512";
 
-/// How the files are read through Larder.
+/// The front end or command by which a case reads its files.
 #[derive(Debug, Clone, Copy)]
 enum Way {
     Mount,

@@ -13,8 +13,8 @@
 //! - memory is plentiful; and
 //! - the reader is waiting for data.
 //!
-//! Parts reach as far ahead as the streams need, but a reader may stop at any time. So beyond a
-//! fixed start, they reach only as far as it has read.
+//! The read-ahead distance grows with the number of streams. A reader may stop at any time, so the
+//! distance exceeds [`REACH_MIN`] only up to the number of bytes that it has already read.
 
 use std::collections::VecDeque;
 
@@ -47,7 +47,7 @@ pub(super) struct ParallelParts {
     waited_for: Option<u64>,
     /// Where the reader first followed a fetch.
     began_at: Option<u64>,
-    /// How many bytes the cache can keep until they are read, once that was needed.
+    /// How many prefetched bytes the cache can hold. It is computed on first use.
     cache_room: Option<u64>,
 }
 
@@ -190,7 +190,8 @@ impl ReadCursor {
     }
 
     fn may_start_part(&self, limit: u64) -> bool {
-        let (mount, key) = (&self.file.mount, &self.file.path.key);
+        let mount = &self.file.mount;
+        let key = &self.file.path.key;
         self.parallel.scheduled_to < limit
             && self.source.fetcher.can_add_streams(1, mount, key, self.purpose.urgency())
     }

@@ -5,7 +5,8 @@ use larder_core::UnixMillis;
 use larder_pages::{DiskUsage, DrainState, PageStore, ScrubProgress};
 use larder_protocol::wire::message::{DiskReport, DiskState, ScrubReport};
 
-/// New pages stay in the eviction policy's window up to the cache's size divided by this.
+/// Prefetched data may take the cache's capacity divided by this. That fits in the admission
+/// window, so a full cache does not evict it before it is read.
 pub(crate) const UNREAD_DIVISOR: u64 = 200;
 
 pub(crate) fn report(disk: &DiskUsage, now: UnixMillis) -> DiskReport {

@@ -144,8 +144,8 @@ impl Planner {
         }
     }
 
-    /// If `page` is being discovered, takes it and the ranges after it from the `ends` of an
-    /// earlier listing. Those need not wait for each other then.
+    /// If `page` is being discovered, adds its range and the following ones from the known `ends`
+    /// of their pages, so that those can be listed in parallel.
     pub(super) fn adopt(&mut self, page: &Page, ends: impl Iterator<Item = PageEnd>, at: Moment) {
         let Some(directory) = self.directories.get_mut(&page.prefix) else { return };
         let index = directory.ranges.len();

@@ -393,6 +393,7 @@ impl Positions {
         self.0.truncate(same);
         self.0.extend(nested[same..].iter().map(|it| (Box::from(*it), 0)));
         self.0.iter_mut().for_each(|it| it.1 += 1);
-        nested.into_iter().zip(self.0.iter().map(|it| it.1))
+        let counts = self.0.iter().map(|(_, files)| *files);
+        nested.into_iter().zip(counts)
     }
 }

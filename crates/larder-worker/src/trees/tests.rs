@@ -175,7 +175,8 @@ fn a_reader_that_takes_large_directories_one_by_one_gets_no_others() {
 
 #[test]
 fn a_directory_that_the_reader_has_left_is_not_loaded() {
-    let (clips, others) = (tree(400, 400), &tree(4_000, 2_000)[2_000..]);
+    let clips = tree(400, 400);
+    let others = &tree(4_000, 2_000)[2_000..];
     let trace = [&others[1_000..1_300], &shuffled(&clips, 6)].concat();
     let (fetched, _) = replay(&[&clips, others].concat(), &trace, true);
     assert_eq!(fetched.last(), Some(&trace.len()));

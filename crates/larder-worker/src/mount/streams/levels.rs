@@ -40,7 +40,7 @@ pub(super) struct Levels([Level; LEVELS]);
 
 #[derive(Debug, Default)]
 struct Level {
-    /// The current sample, summed over the streams.
+    /// The bytes received and the time waited since the last rate sample, over all streams.
     bytes: u64,
     waited: Duration,
     /// Bytes a second of each stream.

@@ -9,7 +9,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `tracker` | measures one body |
+//! | `tracker` | measures the throughput of one response body |
 //! | `controller` | counts the streams of all readers, and collects their measurements |
 //! | `levels` | derives the number of streams from those |
 

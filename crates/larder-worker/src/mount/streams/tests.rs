@@ -73,7 +73,8 @@ fn the_streams_settle_near_what_the_link_carries() {
 
 #[test]
 fn a_link_that_one_stream_fills_is_probed_again_only_after_a_while() {
-    let (mut model, store) = (Model::default(), Store { link: 50.0, ..AMAZON });
+    let mut model = Model::default();
+    let store = Store { link: 50.0, ..AMAZON };
     assert_eq!(model.settle(store, 1), 1);
     let probed = model.now;
     while model.round(store, 1) == 1 {
@@ -97,7 +98,8 @@ fn rising_latency_limits_the_streams() {
 
 #[test]
 fn fast_streams_are_probed_only_for_a_large_file() {
-    let (mut model, fast) = (Model::default(), Store { connection: 150.0, ..AMAZON });
+    let mut model = Model::default();
+    let fast = Store { connection: 150.0, ..AMAZON };
     assert_eq!(model.settle(fast, 1), 1);
     model.controller.record_file(1 << 30, model.now);
     assert!(model.settle(fast, 1) >= 64);
