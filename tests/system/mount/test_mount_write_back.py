@@ -14,55 +14,9 @@ import time
 
 import pytest
 from support.harness import BINARIES, ROOT, WAIT_S, clean_environment, until
-from support.proxied_lake import ProxiedLake, error_of, settled
+from support.proxied_lake import error_of, settled
+from support.queuing_lake import HELD, QueuingLake, sync
 from support.uploads import waiting
-
-HELD = "held/file"
-
-
-class QueuingLake(ProxiedLake):
-    def start(self, directory="lake"):
-        self.larder.config = f'fuse.write_back = ["{directory}"]'
-        self.larder.start()
-        (self.root / "held").mkdir()
-        # The store is probed in the background, and closes wait until it has passed.
-        until(self.has_write_back)
-        return self
-
-    def has_write_back(self):
-        self.refuse(403, "held/probe")
-        path = self.root / "held/probe"
-        error = error_of(path.write_text, "probe")
-        self.proxy.faults()
-        error_of(sync, path)
-        path.unlink(missing_ok=True)
-        return error is None
-
-    def hold(self):
-        """Queues a file that the store refuses."""
-        self.refuse(403, HELD)
-        self.write(HELD, "held")
-
-    def write(self, name, text, mode="w"):
-        with open(self.root / name, mode) as file:
-            file.write(text)
-
-    def texts(self):
-        return {name: data.decode() for name, data in self.stored().items() if name != HELD}
-
-    def changes(self):
-        """The keys that requests have changed so far, in order."""
-        lines = map(json.loads, self.proxy.log.read_text().splitlines())
-        paths = [it["path"] for it in lines if it["method"] in ("PUT", "DELETE") and it["status"] < 300]
-        return [it.partition("?")[0].removeprefix(f"/{self.bucket}/") for it in paths]
-
-    def release(self):
-        self.proxy.faults()
-        self.larder.cli("flush")
-
-    def restart(self, how):
-        getattr(self.larder, how)()
-        self.larder.start()
 
 
 @pytest.fixture
@@ -78,14 +32,6 @@ def unmounted(minio, larder_on, tmp_path):
 @pytest.fixture
 def lake(unmounted):
     return unmounted.start()
-
-
-def sync(path):
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def test_a_queued_file_stays_until_the_store_takes_it_and_each_barrier_says_so(lake):
