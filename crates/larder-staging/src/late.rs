@@ -5,8 +5,8 @@
 //! the last close wins. Two kinds of uploads must not:
 //! - An *edit*, such as an append, contains the bytes of its base, and would undo what another
 //!   writer has changed since. If the file was removed, the edit creates it again, except in a
-//!   cluster: this node may have missed a rename, and the bytes would then exist twice. A new or
-//!   truncated file that another node edits while it is open counts as an edit too.
+//!   cluster, where it fails as on NFS. A new or truncated file that another node edits or removes
+//!   while it is open counts as an edit too.
 //! - A *late* upload follows a failed save, or the end of the process that staged the file. Its
 //!   program may have been run again elsewhere, and the newer file, or its removal, must survive.
 //!
@@ -49,13 +49,7 @@ impl Draft {
         edits.overwritten = if is_edit || edits.is_lock_file { 0 } else { bytes.made };
     }
 
-    /// Makes the next upload an edit, unless the file was truncated since its last one.
-    pub fn end_overwrite(&self) {
-        let mut state = self.lock();
-        state.is_overwrite &= state.edits.emptied > state.bytes.saved;
-    }
-
-    /// Makes the next uploads edits, because another node is about to remove or replace the file.
+    /// Makes the next uploads edits, because another node removes or replaces the file.
     pub fn expect_removal(&self) {
         let mut state = self.lock();
         (state.is_overwrite, state.edits.overwritten) = (false, 0);
@@ -92,11 +86,15 @@ impl Draft {
         }
     }
 
-    /// Returns the stored version that the draft's unsaved data builds on, if there is such data.
-    pub fn edited_version(&self) -> Option<FileStatus> {
+    /// Returns the stored version that the draft's unsaved data replaces, if there is such data.
+    pub fn unsaved_base(&self) -> Option<FileStatus> {
         let state = self.lock();
-        let is_edit = !state.bytes.are_saved() && !state.began_empty();
-        state.certain_base().filter(|_| is_edit).cloned()
+        state.certain_base().filter(|_| !state.bytes.are_saved()).cloned()
+    }
+
+    /// Returns whether the draft's writer began with an empty file, and so keeps no stored bytes.
+    pub fn began_empty(&self) -> bool {
+        self.lock().began_empty()
     }
 
     /// Returns whether the draft has been closed or synced, and its upload has failed.
@@ -147,7 +145,7 @@ impl Draft {
         if self.has_lost_base_to(found.as_ref()) {
             return Err(self.give_way("another file has taken its name in the meantime"));
         }
-        let (stored, is_late, keeps_base) = {
+        let (stored, is_late) = {
             let mut state = self.lock();
             if found.as_ref().map(|status| &status.version) == state.base() {
                 return Ok(false);
@@ -156,12 +154,11 @@ impl Draft {
                 state.edits.shared = None;
                 return Ok(true);
             }
-            (state.stored.clone(), state.is_delayed(), state.edits.emptied <= state.bytes.saved)
+            (state.stored.clone(), state.is_delayed())
         };
-        let restores_bytes = keeps_base && stored.as_ref().is_some_and(|it| it.length > 0);
         let kind = self.staging.filesystem.kind(&path.mount);
         match &found {
-            None if is_late || (self.staging.is_shared && restores_bytes) => {
+            None if is_late || (self.staging.is_shared && stored.is_some()) => {
                 return Err(self.give_way("another client removed the file in the meantime"));
             }
             None => self.claim.set(ClaimState::OpenOrCreate),
@@ -282,7 +279,9 @@ impl DraftState {
             }
             _ => false,
         };
-        self.began_empty() && self.edits.shared.is_some() && !self.is_late && !is_edited
+        let is_removed = self.stored.is_some() && found.is_none();
+        let is_contested = self.began_empty() && self.edits.shared.is_some();
+        is_contested && !(self.is_late || is_edited || is_removed)
     }
 
     /// Returns the stored version, unless an upload of the draft may have replaced it.

@@ -48,8 +48,6 @@ pub(crate) struct File {
     pub(crate) is_rewrite: bool,
     /// Whether its present writers have created or emptied it. Otherwise their saves are edits.
     pub(crate) began_empty: bool,
-    /// Whether the version that another writer has replaced or removed had any data.
-    pub(crate) had_stored_bytes: bool,
     /// Whether another writer has replaced or removed it.
     pub(crate) is_superseded: bool,
     /// Whether it was empty then, and versions are digests. A later empty file at its name is the

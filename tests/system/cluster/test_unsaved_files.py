@@ -241,3 +241,29 @@ def test_a_directory_with_an_unsaved_file_of_another_node_is_not_replaced(lakes,
     with FileIO(lakes[1] / "b/f", "w"), pytest.raises(OSError, match=os.strerror(errno.ENOTEMPTY)):
         (lakes[0] / "a").rename(lakes[0] / "b")
     assert stored("a/f") == {"a/f": b"precious"}
+
+
+@pytest.mark.parametrize("is_noticed", [True, False], ids=["noticed", "at_once"])
+@pytest.mark.parametrize("before", [b"", b"old"], ids=["empty", "filled"])
+def test_the_close_of_a_truncated_file_does_not_undo_its_removal(lakes, stored, before, is_noticed):
+    (lakes[0] / "f").write_bytes(before)
+    steps = "f = open(sys.argv[1], 'wb', 0); f.write(b'new'); print(flush=True); input(); f.write(b'!'); f.close()"
+    pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", f"import sys; {steps}", lakes[0] / "f"], **pipes) as writer:
+        writer.stdout.readline()
+        until(lambda: not is_noticed or (lakes[1] / "f").read_bytes() == b"new")
+        (lakes[1] / "f").unlink()
+        assert [os.listdir(it) for it in lakes] == [[], []]
+        assert os.strerror(errno.ESTALE).encode() in writer.communicate(b"\n")[1]
+    assert stored("") == {}
+
+
+def test_a_link_does_not_copy_the_old_content_of_a_file_that_is_being_rewritten(lakes, stored):
+    (lakes[0] / "f").write_bytes(b"old")
+    with FileIO(lakes[0] / "f", "w") as file:
+        file.write(b"new")
+        until(lambda: (lakes[1] / "f").read_bytes() == b"new")
+        with pytest.raises(PermissionError):
+            os.link(lakes[1] / "f", lakes[1] / "link")
+    os.link(lakes[1] / "f", lakes[1] / "link")
+    assert stored("") == {"f": b"new", "link": b"new"}

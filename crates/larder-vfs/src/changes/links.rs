@@ -58,6 +58,9 @@ impl Vfs {
             return Err(Error::stale("another node has renamed the file"));
         }
         let _paths = self.names.lock_paths(Intent::Change, &[number, name.parent]).await;
+        if self.versions.stays_with_peer(number).await {
+            return Err(refused("the store has only the old content of a file being rewritten"));
+        }
         self.recall_before_change(request, number).await?;
         let create = pin!(self.make_hard_link(number, name, request.user));
         let inode = self.change_entry(request, (EntryAction::Link, name), create).await?;

@@ -41,9 +41,9 @@ impl SavePipeline {
         let is_log = draft.has_unsaved_append() || draft.is_shared_creation();
         let least = if is_log { Succession::Overwritten } else { Succession::Edited };
         let followed = self.versions.follow_in_time(draft.number, least).await;
-        // A file that is gone may have been moved, with the bytes that were saved.
+        // The upload must not undo a removal, or a rename that this node has missed.
         if matches!(followed, Ok(false)) && draft.stored().is_some() {
-            draft.end_overwrite();
+            draft.expect_removal();
         }
     }
 

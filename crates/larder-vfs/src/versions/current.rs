@@ -5,7 +5,7 @@
 //! Such a draft is *displaced*: its name resolves to the store's version again. Programs that have
 //! it open keep it, and if they write again, they compete like a writer on another node.
 //!
-//! In a cluster, a draft with unsaved edits is displaced too once its file is gone. Its save fails.
+//! In a cluster, a draft with unsaved data is displaced too once its file is gone. Its save fails.
 
 use std::{sync::Arc, time::Duration};
 
@@ -75,7 +75,7 @@ impl Versions {
             draft.resolve_metadata_attempt().await;
         }
         if self.coordinator.follows_edits()
-            && let Some(base) = draft.edited_version()
+            && let Some(base) = draft.unsaved_base()
         {
             return self.displace_outdated_edit(drafts, draft, path, base).await;
         }
@@ -108,9 +108,9 @@ impl Versions {
         };
         if let Some(found) = found {
             let kind = self.namespace.filesystem.kind(&path.mount);
-            if !identity::differs(&base, &found)
-                && (base.version == found.version || has_same_content(kind, &base, &found))
-            {
+            let is_unchanged = !identity::differs(&base, &found)
+                && (base.version == found.version || has_same_content(kind, &base, &found));
+            if is_unchanged || draft.began_empty() {
                 return;
             }
             if base.length == 0 || self.succession(path, &base, &found) >= least {
@@ -119,8 +119,8 @@ impl Versions {
             }
         }
         let _idle = draft.operation_lock.lock().await;
-        // The save of a file that was empty creates it again.
-        if base.length > 0 && draft.edited_version() == Some(base) && draft.path() == *path {
+        if draft.unsaved_base() == Some(base) && draft.path() == *path {
+            draft.expect_removal();
             drafts.displace(draft);
         }
     }

@@ -142,6 +142,12 @@ impl Versions {
         }
     }
 
+    /// Like [`Self::recall`], but returns whether the other node goes on writing the file unsaved.
+    pub(crate) async fn stays_with_peer(&self, number: u64) -> bool {
+        let Some(view) = self.view(number) else { return false };
+        matches!(Box::pin(self.recall_view(&view, Saving::ForWriter)).await, Ok(Some(_)))
+    }
+
     /// Has the views of both names saved, before a rename.
     ///
     /// Fails with `Exhausted` if `from` exists only on another node, which does not save it.

@@ -254,7 +254,6 @@ impl Run {
                 // If the store has removed it nevertheless, that looks like another writer's work.
                 if let Some(file) = before.file_at(name).map(|it| &mut self.model.files[it]) {
                     file.is_superseded = true;
-                    file.had_stored_bytes = !file.data.is_empty();
                     let is_gone = self.cluster.store.get(name).is_none();
                     file.former_name = (is_gone && !file.is_unsaved).then_some(name);
                 }
@@ -388,7 +387,6 @@ impl Run {
         let (has_digests, lost) =
             (self.cluster.store.settings.has_digests, &mut self.model.files[file]);
         (lost.former_name, lost.may_return) = (Some(name), has_digests && lost.data.is_empty());
-        lost.had_stored_bytes = had_bytes;
         // In a cluster, appends to an empty file continue the one that replaces it.
         let is_log = self.model.is_shared && lost.is_unsaved && !lost.is_edited && !had_bytes;
         if let Some(data) = data.filter(|_| is_log) {
@@ -425,7 +423,7 @@ impl Run {
     }
 
     /// Closes a changed file whose name another writer has changed. An edit must not replace
-    /// another file. It creates a removed one again, unless that would restore bytes in a cluster.
+    /// another file. It creates a removed one again, except in a cluster.
     fn close_superseded(&mut self, file: usize, name: Name) -> Checked {
         let is_writer = |fd: &usize| {
             self.model.descriptors[*fd].is_some_and(|it| it.file == file && it.is_writable)
@@ -434,8 +432,8 @@ impl Run {
         let (is_free, closed) =
             (!self.model.names.contains_key(name), self.perform(Call::Close(fd)));
         self.model.descriptors[fd] = None;
-        let File { data, began_empty, had_stored_bytes, .. } = self.model.files[file].clone();
-        let creates = is_free && !(had_stored_bytes && self.cluster.nodes[0].is_shared());
+        let File { data, began_empty, .. } = self.model.files[file].clone();
+        let creates = is_free && !self.cluster.nodes[0].is_shared();
         match closed {
             Ok(_) if creates || began_empty => self.model.replace(name, Some(data), None),
             Err(error) if !creates && error.kind() == ErrorKind::Stale => {}
