@@ -23,6 +23,9 @@ pub enum Change<'a> {
     Update(&'a Path),
     /// The removal of a file.
     Remove(&'a Path),
+    /// The removal of an empty directory, whose name ends with a slash. Excludes all changes to its
+    /// entries. Fails while another node creates a file there.
+    RemoveDirectory(&'a Path),
     /// Removes one name and overwrites another.
     MoveFile {
         /// The old name.

@@ -25,6 +25,8 @@ pub(super) enum ClaimKind {
     Overwrite,
     /// Depends on the current version of the file.
     Update,
+    /// Depends on which entries a directory has, and on its marker.
+    Entries,
     /// Depends on everything below a directory.
     Tree,
     /// Includes all claims on the entries and the marker of one directory, but no tree.
@@ -40,11 +42,13 @@ impl Claim {
     /// Returns whether a node that has this claim keeps another node from `wanted`.
     pub(super) fn blocks(&self, wanted: &Self) -> bool {
         use ClaimKind::{
-            Delegation, NewDirectory, NewExclusiveFile, NewFile, Overwrite, Tree, Update,
+            Delegation, Entries, NewDirectory, NewExclusiveFile, NewFile, Overwrite, Tree, Update,
         };
         match (self.kind, wanted.kind) {
             (Tree, _) | (_, Tree) => self.contains(wanted) || wanted.contains(self),
-            (Delegation, _) | (_, Delegation) => self.directory() == wanted.directory(),
+            (Delegation | Entries, _) | (_, Delegation | Entries) => {
+                self.directory() == wanted.directory()
+            }
             // The store decides between two directories.
             (NewDirectory, NewDirectory) => false,
             (NewDirectory, _)

@@ -224,7 +224,8 @@ impl Ledger {
     fn blockers(&self, node: u64, wanted: &Claim) -> impl Iterator<Item = &Grant> {
         let uri = &wanted.uri;
         let above = uri.match_indices('/').filter_map(|(slash, _)| self.by_uri.get(&uri[..=slash]));
-        let is_wide = matches!(wanted.kind, ClaimKind::Tree | ClaimKind::Delegation);
+        let is_wide =
+            matches!(wanted.kind, ClaimKind::Tree | ClaimKind::Entries | ClaimKind::Delegation);
         let is_inside = move |other: &String| other == uri || (is_wide && other.starts_with(uri));
         let following = self.by_uri.range(uri.clone()..);
         let inside = following.map_while(move |(other, all)| is_inside(other).then_some(all));

@@ -233,6 +233,7 @@ impl<'a> Needs<'a> {
             Change::Remove(file) => {
                 Self { needs_lease: true, ..one("remove", ClaimKind::Update, file) }
             }
+            Change::RemoveDirectory(directory) => one("rmdir", ClaimKind::Entries, directory),
             Change::MoveFile { from, to } => Self {
                 target: Some((to, ClaimKind::Overwrite)),
                 needs_lease: true,
@@ -269,7 +270,12 @@ impl<'a> WaitLimit<'a> {
     fn check(&mut self, blocker: ClaimKind, now: Duration) -> Result<()> {
         let Needs { path, kind, action, order, .. } = *self.needs;
         if blocker.is_unsaved_file() && self.began + CREATION_WAIT_MAX <= now {
-            return Err(Error::already_exists(format!("another node is creating {path}")));
+            return Err(match kind {
+                ClaimKind::Entries => {
+                    Error::not_empty(format!("another node is creating a file in {path}"))
+                }
+                _ => Error::already_exists(format!("another node is creating {path}")),
+            });
         }
         if blocker == ClaimKind::Tree {
             self.drain_began = now;

@@ -51,9 +51,14 @@ impl Vfs {
         let is_exclusive = if_exists == IfExists::Fail;
         let reserves = is_exclusive && self.names.needs_placeholder(&location.file);
         let is_random = is_temporary_name(&location.name, permissions);
-        let (file, mut lock) = (&location.file, None);
-        if is_exclusive && !reserves && !is_random {
-            lock = self.coordinator.claim(Change::CreateExclusively(file)).await?;
+        let file = &location.file;
+        let mut lock = None;
+        if is_exclusive {
+            let change = match reserves || is_random {
+                true => Change::Create(file),
+                false => Change::CreateExclusively(file),
+            };
+            lock = self.resolver.claim_entry(change, &location).await?;
         }
         let bulk = &self.resolver.bulk;
         let is_unpacking = |into| bulk.record_file(current_caller(), into, self.context.elapsed());
@@ -262,7 +267,8 @@ impl Vfs {
     async fn create_marker(&self, name: &EntryName, permissions: u16) -> Result<Inode> {
         let location = self.names.locate(name)?;
         let path = location.as_directory()?;
-        let _claim = self.coordinator.claim(Change::CreateDirectory(&location.file)).await?;
+        let _claim =
+            self.resolver.claim_entry(Change::CreateDirectory(&location.file), &location).await?;
         if !self.context.is_repeat() && !Box::pin(self.is_likely_unused(&location)).await {
             self.check_unused(&location).await?;
         }
@@ -314,7 +320,7 @@ impl Vfs {
         if !self.namespace.is_object_store(&at.file) {
             return Ok(None);
         }
-        self.coordinator.claim_visible(Change::Create(&at.file), &at.file, refusal).await
+        self.resolver.claim_file(Change::Create(&at.file), at, refusal).await
     }
 
     /// Runs `creation`, which creates the file or link `name`. A repeat accepts an existing one.

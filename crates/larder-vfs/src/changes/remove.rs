@@ -2,7 +2,7 @@
 //! The calls that take a name away, synchronously if the store has it. Programs that have a
 //! removed file open can keep using it.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use larder_client::{
     Caller,
@@ -11,7 +11,7 @@ use larder_client::{
     move_lock::{MoveGuard, Rename},
     rights::{AccessRequest, Scope, action::DELETE},
 };
-use larder_core::{Error, ErrorKind, Result, link::EntryOperation};
+use larder_core::{Error, ErrorKind, Path, Result, link::EntryOperation};
 use larder_staging::Draft;
 
 use crate::{
@@ -23,6 +23,8 @@ use crate::{
     vfs::Vfs,
 };
 
+/// How long `rmdir` waits for its claim before it checks whether it needs one.
+const CLAIM_PATIENCE: Duration = Duration::from_millis(200);
 const HIDDEN_ENTRY: &str = "cannot remove a directory that contains a name the mount cannot show";
 
 impl Vfs {
@@ -140,33 +142,16 @@ impl Vfs {
     async fn remove_if_empty(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.names.locate(name)?;
         let directory = location.as_directory()?;
-        let not_empty = || Err(Error::not_empty(format!("{directory} is not empty")));
         if self.versions.has_unsaved_entries(&directory).await? {
-            return not_empty();
-        }
-        // Take the lock before listing, because a background task may be writing this directory's
-        // marker.
-        let _lock = self.names.directories.lock_marker(&directory).await;
-        let page =
-            self.namespace.filesystem.list(&current_grant(), first_two(&directory)).await?.page;
-        if let Some(entry) = page.entries.iter().find(|entry| entry.key != directory.key) {
-            let rest = &entry.key.as_str()[directory.key.as_str().len()..];
-            if !is_valid_name(rest.split('/').next().unwrap_or_default()) {
-                tracing::warn!(
-                    %directory,
-                    name = rest,
-                    "{HIDDEN_ENTRY}; `larder rm -r` removes it"
-                );
-            }
-            return not_empty();
+            return Err(not_empty(&directory));
         }
         Box::pin(self.names.directories.keep_if_last(&location.directory, &location.file)).await;
+        // A background task may be writing this directory's marker.
+        let _lock = self.names.directories.lock_marker(&directory).await;
         // Keeps `mkdir` out until the other nodes know, or they would detach the new directory.
         let _name = self.coordinator.claim(Change::Create(&location.file)).await?;
-        let _turn = match self.coordinator.follows_renames() {
-            true => self.names.directories.exclude_other_nodes(&directory).await?,
-            false => None,
-        };
+        let _entries = Box::pin(self.claim_entries(&directory)).await?;
+        self.check_empty_in_store(&directory).await?;
         if !self.context.is_repeat() {
             self.resolver.check_not_removed(&directory).await?;
         }
@@ -184,4 +169,32 @@ impl Vfs {
         self.coordinator.announce(Rename::removal(directory.clone())).await;
         Ok(())
     }
+
+    /// Keeps other nodes from adding an entry to `directory`. Does not wait long for the changes in
+    /// one that is not empty.
+    async fn claim_entries(&self, directory: &Path) -> Result<Option<MoveGuard>> {
+        let mut claim = pin!(self.coordinator.claim(Change::RemoveDirectory(directory)));
+        if let Some(claimed) = self.context.clock().timeout(CLAIM_PATIENCE, claim.as_mut()).await {
+            return claimed;
+        }
+        self.check_empty_in_store(directory).await?;
+        claim.await
+    }
+
+    async fn check_empty_in_store(&self, directory: &Path) -> Result<()> {
+        let listed = self.namespace.filesystem.list(&current_grant(), first_two(directory)).await?;
+        let Some(entry) = listed.page.entries.iter().find(|entry| entry.key != directory.key)
+        else {
+            return Ok(());
+        };
+        let name = &entry.key.as_str()[directory.key.as_str().len()..];
+        if !is_valid_name(name.split('/').next().unwrap_or_default()) {
+            tracing::warn!(%directory, name, "{HIDDEN_ENTRY}; `larder rm -r` removes it");
+        }
+        Err(not_empty(directory))
+    }
+}
+
+fn not_empty(directory: &Path) -> Error {
+    Error::not_empty(format!("{directory} is not empty"))
 }

@@ -32,7 +32,8 @@ impl Coordinator for LocalCoordinator {
             | Change::CreateDirectory(_)
             | Change::Overwrite(_)
             | Change::Update(_)
-            | Change::Remove(_) => Ok(None),
+            | Change::Remove(_)
+            | Change::RemoveDirectory(_) => Ok(None),
         }
     }
 

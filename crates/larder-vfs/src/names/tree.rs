@@ -30,7 +30,7 @@ pub const NAME_LENGTH_MAX: usize = 255;
 pub(crate) struct Names {
     pub(super) context: Arc<MountContext>,
     pub(crate) namespace: Arc<Namespace>,
-    pub(super) coordinator: Arc<dyn Coordinator>,
+    pub(crate) coordinator: Arc<dyn Coordinator>,
     pub(crate) inodes: Arc<InodeTable>,
     pub(crate) defaults: AttributeDefaults,
     /// Files that are being written; `None` if no mount is writable.
@@ -48,6 +48,8 @@ pub(crate) struct Names {
 #[derive(Debug)]
 pub(crate) struct EntryLocation<'a> {
     pub(crate) drafts: &'a Drafts,
+    /// The inode number of the parent directory.
+    pub(crate) parent: u64,
     /// The parent directory; its key is empty or ends with a slash.
     pub(crate) directory: Path,
     /// The entry's path as a file.
@@ -158,6 +160,7 @@ impl Names {
             Inode::Directory(directory) => directory.clone(),
             _ => self.trash_of(name).ok_or_else(read_only)?,
         };
+        let parent = name.parent;
         let name = &name.name;
         let drafts = self.drafts_of(directory)?;
         if name.len() > NAME_LENGTH_MAX {
@@ -167,7 +170,13 @@ impl Names {
             Refusal::InvalidName.error("file names in a store must be valid UTF-8")
         })?;
         let file = child_path(directory, name)?;
-        Ok(EntryLocation { drafts, directory: directory.clone(), file, name: name.to_owned() })
+        Ok(EntryLocation {
+            drafts,
+            parent,
+            directory: directory.clone(),
+            file,
+            name: name.to_owned(),
+        })
     }
 
     /// If `name` is a per-user trash directory at the mount point (`.Trash-UID`, as specified by

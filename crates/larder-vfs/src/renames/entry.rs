@@ -120,7 +120,7 @@ impl Renames {
             Inode::Directory(_) => None,
             _ => {
                 let change = Change::MoveFile { from: &from.file, to: &to.file };
-                self.coordinator.claim_visible(change, &to.file, is_a_directory).await?
+                self.resolver.claim_file(change, &to, is_a_directory).await?
             }
         };
         if let Some(lock) = lock.as_ref().filter(|_| !self.context.is_repeat()) {
@@ -212,7 +212,7 @@ impl Renames {
         to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
     ) -> Result<()> {
-        let _name = self.coordinator.claim(Change::CreateDirectory(&to.file)).await?;
+        let _name = self.resolver.claim_entry(Change::CreateDirectory(&to.file), to).await?;
         // Fail if the destination is a file, because the renamed directory would hide it.
         self.namespace.check_absent(&to.file).await?;
         self.move_directory(path, &to.as_directory()?, only_if).await?;

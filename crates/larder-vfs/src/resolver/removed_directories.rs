@@ -10,13 +10,14 @@
 
 use std::time::Duration;
 
-use larder_client::Grant;
+use larder_client::{Change, Grant, move_lock::MoveGuard};
 use larder_core::{Error, ErrorKind, Path, Result};
 
 use super::resolve::Resolver;
 use crate::{
     inodes::{Inode, Stat, split_path},
     kernel_caches::SystemCall,
+    names::EntryLocation,
     refusal::outdated_name,
     request::{Request, with_grant},
 };
@@ -25,6 +26,31 @@ use crate::{
 const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Resolver {
+    /// Claims a change that adds the entry `at`.
+    ///
+    /// Fails with `NotFound` if the claim has waited for the removal of its directory.
+    pub(crate) async fn claim_entry(
+        &self,
+        change: Change<'_>,
+        at: &EntryLocation<'_>,
+    ) -> Result<Option<MoveGuard>> {
+        let claim = self.names.coordinator.claim(change).await?;
+        Box::pin(self.check_directory(at.parent)).await?;
+        Ok(claim)
+    }
+
+    /// Like [`Self::claim_entry`], for a file. Fails with `refusal` if a directory would hide it.
+    pub(crate) async fn claim_file(
+        &self,
+        change: Change<'_>,
+        at: &EntryLocation<'_>,
+        refusal: fn(&Path) -> Error,
+    ) -> Result<Option<MoveGuard>> {
+        let claim = self.names.coordinator.claim_visible(change, &at.file, refusal).await?;
+        Box::pin(self.check_directory(at.parent)).await?;
+        Ok(claim)
+    }
+
     /// Fails with `NotFound` if another node has removed the directory `number`.
     pub(crate) async fn check_directory(&self, number: u64) -> Result<()> {
         self.check_not_detached(number).await?;
