@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The changes that need a claim on their names. `larder-locks` grants those.
 
-use std::fmt::Debug;
-
 use larder_async_trait::async_trait;
 use larder_core::{Clock, Path, Result};
 use larder_protocol::{mounts::MountRecord, wire::move_lock::MoveGuard};
+
+use crate::PeerQueues;
 
 /// A change that other writers must be kept out of.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +54,7 @@ pub enum ClaimOrder {
 
 /// Keeps conflicting changes apart, on this node and across its cluster.
 #[async_trait]
-pub trait NameClaims: Debug + Send + Sync {
+pub trait NameClaims: PeerQueues {
     /// See [`crate::Filesystem::claim`].
     async fn claim(
         &self,

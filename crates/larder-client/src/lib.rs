@@ -46,6 +46,7 @@ mod prefetch;
 mod queued_uploads;
 mod range_set;
 pub mod read;
+mod recall;
 mod resources;
 pub mod timed_body;
 pub mod usage;
@@ -67,7 +68,9 @@ pub use map::MappedBytes;
 pub use mount_table::{MountChange, MountListener};
 pub use namespace::token_after;
 pub use part_upload::PartUpload;
-pub use queued_uploads::{QueuedUploads, UploadScope};
+pub use queued_uploads::{
+    PeerQueues, QueuePermit, QueuedUploads, UploadScope, directory_part, has_marker_name,
+};
 pub use read::{BodyBytes, ChecksummedChunk, ChunkChecksumKind, ReadOptions, ReadStream};
 pub use writer::Writer;
 // Wire types re-exported for front ends, which depend only on this crate and core.

@@ -14,11 +14,7 @@ use larder_core::{Error, FileId, Listeners, MountName, Path, Result, SnapshotNam
 use larder_protocol::mounts::MountRecord;
 use parking_lot::RwLock;
 
-use crate::{
-    Caller, FrontEndKind,
-    discover::SnapshotDiscoverer,
-    queued_uploads::{QueuedUploads, UploadScope},
-};
+use crate::{discover::SnapshotDiscoverer, recall::KnownQueues};
 
 /// A change to an existing mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +38,7 @@ pub(crate) struct MountTable {
     /// Ordered by name.
     mounts: RwLock<Arc<[MountRecord]>>,
     discoverer: OnceLock<Weak<dyn SnapshotDiscoverer>>,
-    pub(crate) queued_uploads: OnceLock<Weak<dyn QueuedUploads>>,
+    pub(crate) queues: KnownQueues,
     /// Counts the changes to existing mounts.
     revision: AtomicU64,
     listeners: Listeners<dyn MountListener>,
@@ -53,7 +49,7 @@ impl MountTable {
         Arc::new(Self {
             mounts: RwLock::new(ordered(mounts)),
             discoverer: OnceLock::new(),
-            queued_uploads: OnceLock::new(),
+            queues: KnownQueues::default(),
             revision: AtomicU64::new(0),
             listeners: Listeners::default(),
         })
@@ -136,22 +132,6 @@ impl MountTable {
             && let Some(discoverer) = self.discoverer.get().and_then(Weak::upgrade)
         {
             discoverer.discover(name).await?;
-        }
-        Ok(())
-    }
-
-    /// Has the files in `scope` uploaded that the FUSE mount has queued, so that a client of
-    /// another front end sees them, and its changes follow them.
-    pub(crate) async fn recall(&self, caller: &Caller, scope: UploadScope<'_>) -> Result<()> {
-        if matches!(caller.front_end, FrontEndKind::S3 | FrontEndKind::Control)
-            && let Some(queued) = self.queued_uploads.get().and_then(Weak::upgrade)
-            // The cause may name a file that the caller must not see.
-            && queued.wait_for(scope).await.is_err()
-        {
-            return Err(Error::unavailable(
-                "a file that was written on the FUSE mount must reach the store first, but its \
-                 upload has failed; see `larder status`",
-            ));
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ impl Namespace {
     pub(crate) async fn stat(&self, caller: &Caller, request: StatRequest) -> Result<StatReply> {
         self.mounts.discover(request.path.mount.as_str()).await?;
         let mut access = self.authorizer.admit(caller, Action::Stat, &request.path)?;
-        self.mounts.recall(caller, UploadScope::File(&request.path)).await?;
+        self.mounts.recall(caller, UploadScope::Name(&request.path)).await?;
         let reply =
             match caller.is_incidental_lookup(&request.path.mount, request.path.key.as_str()) {
                 true => access.record_result(self.worker.fetch_status(request).await)?,
@@ -82,7 +82,11 @@ impl Namespace {
             action::LIST,
             Box::pin(authorized).await,
         )?;
-        self.mounts.recall(caller, UploadScope::Prefix(&request.mount, &request.prefix)).await?;
+        let scope = match request.delimiter.as_deref() {
+            Some("/") => UploadScope::Level(&request.mount, &request.prefix),
+            _ => UploadScope::Prefix(&request.mount, &request.prefix),
+        };
+        self.mounts.recall(caller, scope).await?;
         // Jobs list with `now`, and prefetch for themselves.
         if !request.now && request.max > 1 {
             self.worker.record_listing(&request);
@@ -99,7 +103,7 @@ impl Namespace {
     ) -> Result<Option<PartReply>> {
         self.authorizer.admit(caller, Action::Stat, &request.path)?;
         Box::pin(self.delegated.authorize_at_store(caller, &request.path)).await?;
-        self.mounts.recall(caller, UploadScope::File(&request.path)).await?;
+        self.mounts.recall(caller, UploadScope::Name(&request.path)).await?;
         self.worker.with_timeout(self.worker.part(request)).await
     }
 

@@ -1,32 +1,84 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The files that the FUSE mount has acknowledged and the store still lacks. `larder-staging`
-//! queues those, and the other front ends wait for their uploads.
+//! The changes that a FUSE mount has acknowledged and the store still lacks. `larder-staging`
+//! queues those, `larder-locks` knows which other nodes have any, and `recall` waits for both.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
 use larder_core::{MountName, Path, Result};
+use larder_protocol::mounts::MountRecord;
 
-/// Selects queued files.
+/// A file with one of these in its name is a marker.
+const MARKER_WORDS: [&str; 7] =
+    ["commit", "complete", "done", "latest", "manifest", "metadata", "success"];
+
+/// Selects queued changes.
 #[derive(Debug, Clone, Copy)]
 pub enum UploadScope<'a> {
-    /// One file.
-    File(&'a Path),
-    /// The files whose keys have this prefix.
+    /// Those of one name, whether it is that of a file or of a directory.
+    Name(&'a Path),
+    /// The creation of the directories above a path.
+    Parents(&'a Path),
+    /// Those that a listing of this prefix shows, with a slash as its delimiter.
+    Level(&'a MountName, &'a str),
+    /// Those whose keys have this prefix.
     Prefix(&'a MountName, &'a str),
-    /// All files of a mount.
+    /// All that this node has queued on a mount.
     Mount(&'a MountName),
 }
 
 /// The upload queues of a FUSE mount with write-back.
 #[async_trait]
 pub trait QueuedUploads: Debug + Send + Sync {
-    /// Uploads the files that are queued in `scope` now, and waits for that.
+    /// Sends the changes that are queued in `scope` now to the store, and waits for that.
     ///
-    /// Fails with `Unavailable` if an upload fails. Its file stays queued.
+    /// Fails with `Unavailable` if one fails. It stays queued.
     async fn wait_for(&self, scope: UploadScope<'_>) -> Result<()>;
 
-    /// Like [`Self::wait_for`], for the file or directory `top`. Also fails, once, if a file there
-    /// was set aside instead of being uploaded.
+    /// Like [`Self::wait_for`], for the file or directory `top`. Also fails, once, if a change
+    /// there was given up.
     async fn flush(&self, top: &Path) -> Result<()>;
+}
+
+/// The upload queues of the other nodes.
+#[async_trait]
+pub trait PeerQueues: Debug + Send + Sync {
+    /// Returns whether another node may have queued anything. Sends no message.
+    fn has_peer_queues(&self) -> bool;
+
+    /// Like [`QueuedUploads::wait_for`], on the other nodes. They stop queuing there for a while.
+    async fn recall(&self, mount: &MountRecord, scope: UploadScope<'_>) -> Result<()>;
+}
+
+/// The right to queue a change in one directory. The other nodes ask for that directory's changes
+/// for as long as a clone exists.
+#[derive(Debug, Clone, Default)]
+pub struct QueuePermit(Arc<()>);
+
+impl UploadScope<'_> {
+    /// Returns the mount that the scope is in.
+    pub fn mount(&self) -> &MountName {
+        match self {
+            Self::Name(path) | Self::Parents(path) => &path.mount,
+            Self::Level(mount, _) | Self::Prefix(mount, _) | Self::Mount(mount) => mount,
+        }
+    }
+}
+
+impl QueuePermit {
+    /// Returns whether another clone exists.
+    pub fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
+/// Returns whether the name of a file says that other files are complete, as `_SUCCESS` does.
+pub fn has_marker_name(key: &str) -> bool {
+    let name = key.rsplit('/').next().unwrap_or(key).to_ascii_lowercase();
+    MARKER_WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Returns the part of a key, a prefix or a URI up to its last slash.
+pub fn directory_part(key: &str) -> &str {
+    key.rfind('/').map_or("", |slash| &key[..=slash])
 }

@@ -72,16 +72,11 @@ impl Writer {
         }
     }
 
-    /// Keeps a change from overtaking the files that the FUSE mount has queued.
-    async fn follow_queued(&self, grant: &Grant, mount: &MountName) -> Result<()> {
-        self.mounts.recall(grant, UploadScope::Mount(mount)).await
-    }
-
     /// Writes an entire file and returns its metadata once the store has it. From then on it is
     /// visible to all readers.
     pub(crate) async fn write(&self, grant: &Grant, request: WriteRequest) -> Result<FileStatus> {
         let mut access = self.authorizer.admit(grant, Action::Write, &request.path)?;
-        self.follow_queued(grant, &request.path.mount).await?;
+        self.mounts.recall_for_change(grant, &request.path).await?;
         let body = self.transfers.guard_body(grant, Action::Write, &request.path, request.body);
         let check = self.unless_moved(&request.path.mount);
         access.run(self.worker.write(WriteRequest { body, ..request }).map(check)).await
@@ -92,7 +87,7 @@ impl Writer {
     /// [`crate::Filesystem::write`].
     pub async fn remove(&self, grant: &Grant, path: Path, removal: Removal) -> Result<()> {
         let mut access = self.authorizer.admit(grant, Action::Remove, &path)?;
-        self.follow_queued(grant, &path.mount).await?;
+        self.mounts.recall_for_change(grant, &path).await?;
         access.run(self.worker.remove(path, removal)).await
     }
 
@@ -103,8 +98,8 @@ impl Writer {
         self.authorizer.admit_source(grant, &request.from, &request.to)?;
         let mut access = self.authorizer.admit(grant, Action::Copy, &request.to)?;
         access.set_source(&request.from);
-        self.mounts.recall(grant, UploadScope::File(&request.from)).await?;
-        self.follow_queued(grant, &request.to.mount).await?;
+        self.mounts.recall(grant, UploadScope::Name(&request.from)).await?;
+        self.mounts.recall_for_change(grant, &request.to).await?;
         let check = self.unless_moved(&request.to.mount);
         access.run(self.worker.copy(request).map(check)).await
     }
@@ -161,10 +156,7 @@ impl Writer {
         request.signer = self.authorizer.signer(grant, request.mount.as_str());
         let path = |key: &Key| Path::new(request.mount.clone(), key.clone());
         let read = if let Effect::Read(key) = &request.effect { Some(path(key)) } else { None };
-        match &read {
-            Some(path) => self.mounts.recall(grant, UploadScope::File(path)).await?,
-            None => self.follow_queued(grant, &request.mount).await?,
-        }
+        self.recall_for_effect(grant, &request.mount, &request.effect).await?;
         if let Effect::Write(key) | Effect::Part { key, .. } = &request.effect {
             request.body =
                 self.transfers.guard_body(grant, Action::Write, &path(key), request.body);
@@ -188,6 +180,35 @@ impl Writer {
         }
     }
 
+    async fn recall_for_effect(
+        &self,
+        grant: &Grant,
+        mount: &MountName,
+        effect: &Effect,
+    ) -> Result<()> {
+        let path = |key: &Key| Path::new(mount.clone(), key.clone());
+        if let Effect::Copy { from, .. } | Effect::PartCopy { from, .. } = effect {
+            self.mounts.recall(grant, UploadScope::Name(from)).await?;
+        }
+        let changed = match effect {
+            Effect::Read(key) => {
+                return self.mounts.recall(grant, UploadScope::Name(&path(key))).await;
+            }
+            Effect::None | Effect::Part { .. } | Effect::PartCopy { .. } | Effect::Abort { .. } => {
+                &[]
+            }
+            Effect::Attributes(key)
+            | Effect::Write(key)
+            | Effect::Copy { key, .. }
+            | Effect::Complete { key, .. } => std::slice::from_ref(key),
+            Effect::Change(keys) => keys.as_slice(),
+        };
+        for key in changed {
+            self.mounts.recall_for_change(grant, &path(key)).await?;
+        }
+        Ok(())
+    }
+
     /// Writes a large file as a multipart upload, skipping parts that the store already has.
     ///
     /// # Errors
@@ -195,7 +216,7 @@ impl Writer {
     /// no multipart uploads.
     pub async fn upload(&self, grant: &Grant, request: UploadRequest) -> Result<FileStatus> {
         let mut access = self.authorizer.admit(grant, Action::Write, &request.path)?;
-        self.follow_queued(grant, &request.path.mount).await?;
+        self.mounts.recall_for_change(grant, &request.path).await?;
         let check = self.unless_moved(&request.path.mount);
         access.run(self.worker.upload(request).map(check)).await
     }

@@ -10,7 +10,7 @@
 //! Mounts that overlap can have several registers. Nodes agree on their `roots` by a `survey`.
 //!
 //! The changes on a mount are kept apart by claims on `names`, which need no register.
-//! `drafts` finds the nodes that have unsaved files.
+//! `drafts` finds the nodes that have unsaved files, and `queues` those that use write-back.
 //!
 //! `mount` holds the sessions of one FUSE mount, and `service` those of a node. All I/O goes
 //! through the host that `protocol` defines.
@@ -23,6 +23,7 @@ mod mount;
 mod names;
 mod notices;
 mod protocol;
+mod queues;
 mod register;
 mod register_format;
 mod roots;
@@ -38,6 +39,7 @@ pub use drafts::{
 };
 pub use mount::{HeldLock, MountLocks};
 pub use protocol::{Domain, LockHost, LockTarget, MountId, Roster, StoredObject};
+pub use queues::{QueueExchange, QueueHost};
 pub use service::{LockService, ProgramLocks};
 pub use session::{Blocking, Session};
 pub use span::Span;

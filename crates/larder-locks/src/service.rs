@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use larder_async_trait::async_trait;
 use larder_client::{
-    Change, ClaimOrder, MountRecord, NameClaims,
+    Change, ClaimOrder, MountRecord, NameClaims, PeerQueues, UploadScope,
     lock_report::{ClusterLocks, LockReport},
     move_lock::MoveGuard,
 };
@@ -23,6 +23,7 @@ use crate::{
     environment::Environment,
     names::{Members, NameService},
     protocol::{Envelope, LockHost, Message, NodeMessage, PlainReply, Reply, decode, encode},
+    queues::QueueExchange,
     roots::Roots,
     session::Session,
     survey::Survey,
@@ -46,6 +47,7 @@ pub struct LockService {
     warnings: Mutex<BTreeMap<String, String>>,
     names: NameService,
     drafts: OnceLock<Arc<DraftExchange>>,
+    queues: OnceLock<Arc<QueueExchange>>,
     mounts: Mutex<Vec<Weak<dyn ProgramLocks>>>,
 }
 
@@ -55,12 +57,19 @@ impl LockService {
         let new = || Arc::new(Environment::new(host, clock, random));
         let members = Arc::new(Members::new(Arc::clone(self.environment.get_or_init(new))));
         let claims = self.names.connect(&members);
+        let queues = || Arc::new(QueueExchange::new(Arc::clone(&members), Arc::clone(&claims)));
+        self.queues.get_or_init(queues);
         self.drafts.get_or_init(|| Arc::new(DraftExchange::new(members, claims)));
     }
 
     /// Returns the way to the unsaved files of other nodes, if the node is part of a cluster.
     pub fn draft_exchange(&self) -> Option<Arc<DraftExchange>> {
         self.drafts.get().cloned()
+    }
+
+    /// Returns the way to the upload queues of other nodes, if the node is part of a cluster.
+    pub fn queue_exchange(&self) -> Option<Arc<QueueExchange>> {
+        self.queues.get().cloned()
     }
 
     /// Includes a FUSE mount in [`Self::list`], for as long as it exists.
@@ -117,6 +126,11 @@ impl LockService {
         }
         if let Some(drafts) = self.drafts.get()
             && let Some(reply) = drafts.serve(&message).await
+        {
+            return reply;
+        }
+        if let Some(queues) = self.queues.get()
+            && let Some(reply) = queues.serve(&message).await
         {
             return reply;
         }
@@ -212,5 +226,19 @@ impl NameClaims for LockService {
         clock: &Clock,
     ) -> Result<MoveGuard> {
         self.names.claim(change, order, mounts, clock).await
+    }
+}
+
+#[async_trait]
+impl PeerQueues for LockService {
+    fn has_peer_queues(&self) -> bool {
+        self.queues.get().is_some_and(|it| it.has_peer_queues())
+    }
+
+    async fn recall(&self, mount: &MountRecord, scope: UploadScope<'_>) -> Result<()> {
+        match self.queues.get() {
+            Some(queues) => queues.recall(mount, scope).await,
+            None => Ok(()),
+        }
     }
 }

@@ -67,18 +67,16 @@ impl StagingBacklog {
     /// Returns a file that is being written to `mount` or waits for its upload, if there is one.
     /// Blocks on the disk.
     pub fn pending_file(&self, mount: &MountName) -> Option<String> {
-        let written = self.areas().into_iter().find_map(|area| match &area.drafts {
-            Some(drafts) => {
-                let active = drafts.all().into_iter().filter(|draft| draft.is_active());
-                active
-                    .map(|draft| draft.path())
-                    .find(|it| it.mount == *mount)
-                    .map(|it| it.to_string())
-            }
-            None => {
-                let mut paths = records_in(&area.directory).filter_map(|file| file.path);
-                paths.find(|path| path.starts_with(&format!("/{mount}/")))
-            }
+        let written = self.areas().into_iter().find_map(|area| {
+            let paths: Vec<String> = match &area.drafts {
+                Some(drafts) => {
+                    let active = drafts.all().into_iter().filter(|draft| draft.is_active());
+                    let names = drafts.staging.names.waiting().into_iter().filter_map(|it| it.path);
+                    active.map(|draft| draft.path().to_string()).chain(names).collect()
+                }
+                None => records_in(&area.directory).filter_map(|file| file.path).collect(),
+            };
+            paths.into_iter().find(|path| path.starts_with(&format!("/{mount}/")))
         });
         written.or_else(|| {
             let mut uploads = uploads_in(&self.uploads).into_iter();
@@ -112,6 +110,7 @@ fn add_files(report: &mut WaitingReport, StagingArea { directory: staging, draft
                     report.files.add_file(file);
                 }
             }
+            drafts.staging.names.waiting().into_iter().for_each(|it| report.files.add_file(it));
         }
         None => records_in(staging).for_each(|file| report.files.add_file(file)),
     }

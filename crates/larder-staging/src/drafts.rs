@@ -33,7 +33,13 @@ impl Drafts {
     pub fn is_idle(&self) -> bool {
         self.all().iter().all(|draft| !draft.is_active())
             && !self.has_unsaved_metadata()
+            && self.staging.names.is_empty()
             && crate::staging::records_in(&self.staging.directory).next().is_none()
+    }
+
+    /// Returns whether any change has been queued since this process began, or was before.
+    pub fn has_used_queues(&self) -> bool {
+        !self.staging.queues.is_unused()
     }
 
     /// Creates an empty table.

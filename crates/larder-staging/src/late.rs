@@ -63,6 +63,13 @@ impl Draft {
         state.edits.shared = Some(state.bytes.made);
     }
 
+    /// Returns whether another node is known to have changed the file since its last upload.
+    pub fn expects_conflict(&self) -> bool {
+        let state = self.lock();
+        let noticed = state.edits.removed.max(state.edits.shared);
+        !state.is_queued() && (noticed >= Some(state.bytes.saved) || state.edits.is_base_replaced)
+    }
+
     /// Makes the next uploads of a truncated draft conditional, if another mount has edited its
     /// file or created another since the truncation. That mount may not have known of the draft.
     ///
@@ -111,9 +118,12 @@ impl Draft {
     /// version that it replaces. The caller holds the operation lock.
     /// Fails with `Stale` if another client has changed the file. The draft is then abandoned.
     pub async fn check_not_superseded(&self) -> Result<()> {
+        let has_waited = self.is_queued() && !self.has_fresh_permit();
         let is_due = {
             let state = self.lock();
-            let is_in_doubt = state.is_stored_uncertain || state.edits.is_base_replaced;
+            let is_in_doubt = state.is_stored_uncertain
+                || state.edits.is_base_replaced
+                || (has_waited && state.base().is_some());
             (state.is_late || is_in_doubt) && self.base_precondition(&state).is_some()
         };
         // Without its mount the file waits, and its upload reports why.
@@ -144,6 +154,11 @@ impl Draft {
         let found = self.staging.current_status(&Caller::larder(), &path).await?;
         if self.has_lost_base_to(found.as_ref()) {
             return Err(self.give_way("another file has taken its name in the meantime"));
+        }
+        if let Some(found) = found.as_ref().filter(|it| self.is_overtaken_by(it))
+            && !self.was_sent(self.staging.filesystem.kind(&path.mount), &path, found).await?
+        {
+            return Err(self.give_way("another client has written the file in the meantime"));
         }
         let (stored, is_late) = {
             let mut state = self.lock();

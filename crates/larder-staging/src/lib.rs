@@ -112,4 +112,4 @@ pub use upload_lease::CompletedUpload;
 pub use upload_protocol::{ListedUpload, UPLOADS_PAGE_MAX, UploadPeers, UploadQuery};
 pub use upload_routing::{PartWriter, UploadHandle, UploadState};
 pub use uploads::{NewPart, Part, Upload, Uploads};
-pub use write_back::{UploadTurn, is_table_commit};
+pub use write_back::{NameChange, UploadTurn, is_marker, is_table_commit};

@@ -53,9 +53,13 @@ impl StagingArea {
         let drafts = self.drafts.iter().flat_map(|it| it.all());
         let mut written: Vec<Path> = drafts
             .filter(|it| matches!(it.source(), crate::DataSource::Staged(_)))
+            // A closed file that the store has is already being removed.
+            .filter(|it| it.is_open() || !it.is_saved())
             .map(|it| it.path())
             .collect();
         written.extend(records_in(&self.directory).filter_map(|it| it.path?.parse().ok()));
+        let names = self.drafts.iter().flat_map(|it| it.staging.names.waiting());
+        written.extend(names.filter_map(|it| it.path?.parse().ok()));
         // A kept file's note contains its name and outlives it, so remove orphaned notes.
         sweep_kept_in(&self.directory);
         let kept = list_kept(&self.directory);

@@ -97,6 +97,7 @@ impl Drafts {
         mounted: Option<SystemTime>,
     ) -> Result<Recovery> {
         let unfinished = self.staging.unfinished_renames()?;
+        self.staging.restore_names()?;
         let (mut complete, mut aside) = (Vec::new(), Vec::new());
         for (staged, mut record) in self.staging.scan_unsaved(adopted)? {
             // A file that was staged for this mount, but is not in its journal, belongs to a

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The backoff between background uploads of a closed file.
-const BACKGROUND_BACKOFF: RetryPolicy =
+pub(crate) const BACKGROUND_BACKOFF: RetryPolicy =
     RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of background uploads of a draft that may fail with access denied or a missing
 /// bucket. This leaves about a day to renew the credentials.

@@ -42,7 +42,7 @@ use crate::{
     lineage::EditLog,
     mount_journal::MountJournal,
     unchanged::UnchangedBytes,
-    write_back::{Losses, QueuePlace, UploadQueues},
+    write_back::{Losses, QueuePlace, QueuedNames, UploadQueues},
 };
 
 /// The file that holds the kernel's boot id.
@@ -70,6 +70,7 @@ pub struct Staging {
     boot_id: String,
     pub(crate) copies: ReaderCopies,
     pub(crate) queues: UploadQueues,
+    pub(crate) names: QueuedNames,
     pub(crate) losses: Losses,
     /// Records all drafts.
     pub journal: MountJournal,
@@ -150,6 +151,7 @@ impl Staging {
         let boot_id = fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_owned();
         Ok(Self {
             queues: UploadQueues::default(),
+            names: QueuedNames::default(),
             losses: Losses::read(&directory),
             directory,
             filesystem,

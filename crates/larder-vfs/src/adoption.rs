@@ -55,17 +55,6 @@ impl Vfs {
         }
     }
 
-    /// Resumes the uploads that a previous process has queued, and has the other front ends wait
-    /// for the queues.
-    fn start_write_back(&self) {
-        let Some(drafts) = &self.names.drafts else { return };
-        let queued = Vec::from_iter(drafts.all().into_iter().filter(|it| it.is_queued()));
-        if self.names.write_back.is_some() || !queued.is_empty() {
-            self.namespace.filesystem.set_queued_uploads(&(Arc::clone(drafts) as _));
-        }
-        queued.into_iter().for_each(|draft| self.saves.spawn_queued_save(draft));
-    }
-
     /// Prepares for the next process. From here on, replies must not reach the kernel.
     pub fn hand_over(&self) {
         self.context.requests.hand_over();

@@ -112,17 +112,12 @@ impl DraftServer {
     }
 
     fn paths_of(&self, name: &StoreName) -> Vec<Path> {
-        let mut paths = self.paths_with_uri(&name.uri);
+        let mut paths = self.namespace.paths_with_uri(&name.uri);
         paths.retain(|path| {
             let own = self.coordinator.draft_exchange_for(path);
             own.is_some_and(|(_, own)| own.endpoint == name.endpoint)
         });
         paths
-    }
-
-    fn paths_with_uri(&self, uri: &str) -> Vec<Path> {
-        let mounts = self.namespace.filesystem.mounts();
-        mounts.iter().filter_map(|it| Some(Path::new(it.name.clone(), it.key_of(uri)?))).collect()
     }
 
     async fn report(&self, draft: &Arc<Draft>, saving: Saving) -> Option<DraftReport> {
@@ -213,7 +208,7 @@ impl DraftHost for DraftServer {
     }
 
     fn on_listed(&self, uri: &str) {
-        self.paths_with_uri(uri).iter().for_each(|path| self.versions.apply_change(path));
+        self.namespace.paths_with_uri(uri).iter().for_each(|path| self.versions.apply_change(path));
     }
 
     async fn describe(&self, query: &DraftQuery) -> Vec<DraftReport> {

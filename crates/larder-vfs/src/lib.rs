@@ -21,7 +21,7 @@
 //!   mappings and locks. Its data is staged on local disk and uploaded on `fsync` and `close`.
 //!   After the last close, the inode refers to the new version. So does a file that another node
 //!   changes in place.
-//! - With a [`WriteBackPolicy`], `close` only queues the upload.
+//! - With a [`WriteBackPolicy`], `close`, `mkdir` and removals only queue their change.
 //! - **The other nodes of a cluster see a file before it is saved**, by asking this one.
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
 //!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
@@ -36,6 +36,7 @@
 //! | part | responsibility |
 //! |---|---|
 //! | `draft_server` | answering the questions of other nodes about this mount's drafts |
+//! | `queue_server` | the same for its upload queues |
 //! | `renames/` | moving files and directories, and following the moves of other nodes |
 //! | `resolver/` | the inode that a name refers to |
 //! | `saves/` | the save pipeline, from a close to the upload |
@@ -71,6 +72,7 @@ mod open_retry;
 mod parts;
 mod pending_requests;
 mod process;
+mod queue_server;
 mod read;
 mod readdir;
 mod refusal;

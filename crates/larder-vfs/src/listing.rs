@@ -15,7 +15,7 @@
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 
-use larder_client::{DirectoryEntry, DirectoryPage, Filesystem, Node};
+use larder_client::{DirectoryEntry, DirectoryPage, Filesystem, Node, UploadScope};
 use larder_core::{Clock, Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 use parking_lot::Mutex;
@@ -202,6 +202,8 @@ impl OpenDirectory {
                 let mut extra = BTreeMap::new();
                 if let Some(directory) = &self.directory {
                     let grant = vfs.names.authorize_listing(directory).await?;
+                    let level = UploadScope::Level(&directory.mount, directory.key.as_str());
+                    vfs.names.recall(level).await?;
                     extra.extend(with_grant(grant, vfs.namespace.links_in(directory)).await?);
                     vfs.versions.displace_replaced_in(directory).await;
                     extra.extend(vfs.versions.peer_entries_in(directory).await);
@@ -241,9 +243,13 @@ impl OpenDirectory {
         let filesystem = &vfs.namespace.filesystem;
         let fetched = filesystem.clock().elapsed();
         let mut page = match &self.directory {
+            Some(directory) if vfs.names.is_directory_queued(directory) => DirectoryPage::default(),
             Some(directory) => {
                 let is_first = token.is_none();
-                let page = filesystem.entries(&current_grant(), directory, token).await?;
+                // A removal that ends later may still be missing from the page.
+                let removed = vfs.names.directories.removed_names(directory);
+                let mut page = filesystem.entries(&current_grant(), directory, token).await?;
+                page.entries.retain(|it| !removed.contains(&it.name));
                 vfs.resolver.prefetcher.prefetch_listings(directory, is_first, &page);
                 vfs.namespace.detect_symlinks(directory, page).await
             }

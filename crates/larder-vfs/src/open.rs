@@ -6,6 +6,7 @@
 
 use std::{fmt::Debug, pin::pin, sync::Arc};
 
+use larder_client::UploadScope;
 use larder_client::{Grant, ReadMedium};
 use larder_core::{Error, Result};
 use larder_staging::{Draft, OpenMode};
@@ -119,6 +120,12 @@ impl Vfs {
         flags: OFlags,
     ) -> Result<Opened> {
         self.check_opener(request, number, !is_read_only(flags))?;
+        // The kernel may have cached the name.
+        if self.namespace.filesystem.has_queues()
+            && let Some(path) = self.names.path_of(number)
+        {
+            Box::pin(self.names.recall(UploadScope::Name(&path))).await?;
+        }
         if self.is_retrying(request) {
             Box::pin(self.follow_if_bound(request, number)).await?;
         }

@@ -87,6 +87,7 @@ impl VfsParts {
             true => Arc::new(ClusteredCoordinator {
                 namespace: Arc::clone(namespace),
                 draft_exchange: self.locks.draft_exchange(),
+                queue_exchange: self.locks.queue_exchange(),
             }),
             false => Arc::new(LocalCoordinator { filesystem: Arc::clone(&self.filesystem) }),
         }

@@ -29,10 +29,14 @@ impl Vfs {
 
     /// Waits until the store has the queued files below a directory, for fsync(2).
     pub async fn sync_directory(&self, inode: u64) -> Result<()> {
-        let Some(drafts) = &self.names.drafts else { return Ok(()) };
         match self.names.inodes.get(inode).as_deref() {
             Some(Inode::Root) => self.namespace.filesystem.flush_all().await,
-            Some(Inode::Directory(directory)) => drafts.flush(directory).await,
+            Some(Inode::Directory(directory)) => {
+                if let Some(drafts) = &self.names.drafts {
+                    drafts.flush(directory).await?;
+                }
+                self.names.recall_below(directory).await
+            }
             Some(Inode::File(..) | Inode::Draft(_)) | None => Ok(()),
         }
     }

@@ -119,7 +119,7 @@ pub(crate) enum Command {
     ///
     /// Exits with 6 if an upload fails, or a file has been set aside since the last flush.
     Flush {
-        /// File or directory, as `/mount/key` [default: all mounts].
+        /// File or directory, as `/mount/key` [default: all that this node has queued].
         path: Option<String>,
     },
     /// Load a file, a directory or a table into the cache.

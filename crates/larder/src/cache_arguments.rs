@@ -72,6 +72,12 @@ pub(crate) struct RuleArgs {
     pub(crate) no_cache: bool,
     #[command(flatten)]
     pub(crate) metadata: FreshnessArgs,
+    /// Let a close on any node's FUSE mount return before the store has the file.
+    #[arg(long)]
+    pub(crate) write_back: bool,
+    /// Make each close wait for the store, even if write-back is chosen for a directory above.
+    #[arg(long, conflicts_with = "write_back")]
+    pub(crate) no_write_back: bool,
     /// Give the settings that are not named their defaults, and count its files against no share.
     #[arg(long)]
     pub(crate) no_inherit: bool,

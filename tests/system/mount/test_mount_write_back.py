@@ -66,6 +66,79 @@ def test_a_file_that_is_renamed_or_removed_in_time_never_reaches_the_store(lake)
     assert {key.lower(): it for key, it in lake.head("latest")["Metadata"].items()}["mode"] == "0100640"
 
 
+def test_a_new_tree_costs_one_request_for_each_file_and_directory(lake):
+    os.listdir(lake.root)
+    before = len(lake.proxy.log.read_text().splitlines())
+    # Everything below a directory waits for its marker.
+    lake.refuse(403, "tree/")
+    (lake.root / "tree/temporary").mkdir(parents=True)
+    (lake.root / "tree/temporary").rmdir()
+    (lake.root / "tree/private").mkdir()
+    lake.write("tree/private/file", "text", "x")
+    lake.write("tree/private/log", "line", "a")
+    assert error_of(os.mkdir, lake.root / "tree/private") == "EEXIST"
+    assert error_of(os.rmdir, lake.root / "tree") == "ENOTEMPTY"
+    assert [os.listdir(lake.root / it) for it in ["tree", "tree/private"]] == [["private"], ["file", "log"]]
+    lake.release()
+    requests = map(json.loads, lake.proxy.log.read_text().splitlines()[before:])
+    requests = [(it["method"], it["path"].partition("/tree")[2]) for it in requests if "tree" in it["path"] and it["status"] != 403]
+    assert requests[:2] == [("PUT", "/"), ("PUT", "/private/")]
+    assert sorted(it for it in requests[2:] if not it[1].endswith("/")) == [("PUT", "/private/file"), ("PUT", "/private/log")]
+
+
+@pytest.mark.parametrize("restart", [None, "crash", "kill"])
+def test_a_removed_tree_is_gone_at_once_and_leaves_the_store_after_earlier_uploads(unmounted, restart):
+    old = {"old/a": "a", "old/deep/b": "b", "old/changed": "c", "unmarked/last": "d"}
+    for name, text in old.items():
+        unmounted.put(name, text)
+    lake = unmounted.start()
+    lake.hold()
+    shutil.rmtree(lake.root / "old")
+    (lake.root / "unmarked/last").unlink()
+    (lake.root / "new").mkdir()
+    (lake.root / "new").chmod(0o710)
+    lake.put("old/changed", "theirs")
+    if restart:
+        lake.restart(restart)
+    assert sorted(os.listdir(lake.root)) == ["held", "new", "unmarked"]
+    assert error_of(os.stat, lake.root / "old") == error_of(os.stat, lake.root / "unmarked/last") == "ENOENT"
+    assert error_of(lake.write, "unmarked/last", "again") == "EIO"
+    assert lake.texts() == old | {"old/changed": "theirs"}
+    lake.proxy.faults()
+    assert error_of(sync, lake.root) == "EIO"
+    assert lake.texts() == {"old/changed": "theirs"}
+    assert (lake.root / "new").stat().st_mode == 0o40710
+    assert restart == "kill" or os.listdir(lake.root / "unmarked") == []
+
+
+def test_a_removal_that_the_store_denies_fails_the_next_barrier_and_blocks_nothing(unmounted):
+    unmounted.put("locked", "kept")
+    lake = unmounted.start()
+    lake.proxy.faults({"match": {"method": "DELETE"}, "action": {"status": {"code": 403}}})
+    (lake.root / "locked").unlink()
+    lake.write("_SUCCESS", "")
+    assert [error_of(sync, lake.root) for _ in range(2)] == ["EIO", None]
+    assert lake.texts() == {"locked": "kept", "_SUCCESS": ""}
+    assert (lake.root / "locked").read_text() == "kept"
+
+
+def test_a_directory_that_has_only_a_queued_file_is_listed(lake):
+    lake.hold()
+    lake.server.s3.delete_object(Bucket=lake.bucket, Key="held/")
+    lake.restart("kill")
+    lake.larder.cli("free", "/lake", check=False)
+    assert os.listdir(lake.root) == ["held"]
+
+
+def test_a_purge_uploads_the_queued_files_or_names_them(lake):
+    lake.hold()
+    lake.write("secret", "data")
+    lake.larder.cli("purge", "/lake/secret")
+    assert lake.texts() == {"secret": "data"}
+    purged = lake.larder.cli("purge", "/lake/held", check=False)
+    assert purged.returncode == 1 and f"/lake/{HELD}" in purged.stdout + purged.stderr
+
+
 def test_every_front_end_sees_a_queued_file(lake, tmp_path):
     s3, cli = lake.larder.s3, lake.larder.cli
 
@@ -89,6 +162,7 @@ def test_every_front_end_sees_a_queued_file(lake, tmp_path):
         lambda key: key[:s3.head_object(Bucket="lake", Key=key)["ContentLength"]],
         lambda key: s3.list_objects_v2(Bucket="lake", Prefix=key)["Contents"][0]["Key"],
         lambda key: cli("cat", f"/lake/{key}").stdout,
+        lambda key: os.path.basename(key) in cli("ls", "/lake/held").stdout.split() and key,
         copied,
         synced,
         in_snapshot,
@@ -111,9 +185,11 @@ def test_the_last_checkpoint_outlives_the_upload_of_the_next(unmounted, restart)
     lake.write("next", "step-2", "x")
     lake.write("log", "unordered")
     sync(lake.root / "log")
+    (lake.root / "step-1/model").unlink()
     if restart:
         lake.restart(restart)
-    assert error_of(os.unlink, lake.root / "step-1/model") == "EIO"
+    assert os.listdir(lake.root / "step-1") == []
+    assert error_of(os.unlink, lake.root / "latest") == "EIO"
     assert error_of(os.rename, lake.root / "step-1", lake.root / "old") == "EIO"
     assert error_of(os.symlink, "held", lake.root / "best") == "EIO"
     assert lake.larder.cli("rm", "/lake/step-1/model", check=False).returncode == 6
@@ -121,8 +197,8 @@ def test_the_last_checkpoint_outlives_the_upload_of_the_next(unmounted, restart)
     assert lake.texts().items() - {("next", "step-2")} == {*old.items(), ("log", "unordered")}
     lake.proxy.faults()
     (lake.root / "next").rename(lake.root / "latest")
-    (lake.root / "step-1/model").unlink()
-    order = [HELD, "_SUCCESS", "state", "latest", "step-1/model"]
+    sync(lake.root)
+    order = [HELD, "_SUCCESS", "state", "step-1/model", "latest"]
     assert list(dict.fromkeys(it for it in lake.changes() if it in order)) == order
     assert lake.texts() == {"_SUCCESS": "", "state": "two", "latest": "step-2", "log": "unordered"}
 
@@ -240,15 +316,33 @@ def test_programs_leave_the_same_files_in_the_store_as_on_the_mount(lake):
     assert settled(lake.larder) == {}
 
 
+def unpack_queue(lake, example, has_rebooted):
+    shutil.unpack_archive(ROOT / f"tests/system/formats/{example}.tar.gz", lake.larder.state)
+    system = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    for path in [*lake.larder.state.glob("staging/*.json"), *lake.larder.state.glob("staging/*.name")]:
+        # The example was written for another bucket.
+        record = json.loads(path.read_text()) | {"location": None}
+        # Its removals must not be older than the objects that the test has made.
+        if "time" in record:
+            record["time"] = int(time.time() + 2) * 1000
+        path.write_text(json.dumps(record | {"system": "an earlier boot" if has_rebooted else system}))
+
+
+@pytest.mark.parametrize("has_rebooted", [False, True])
+def test_stored_removals_and_directories_are_resumed_unless_the_machine_went_down(unmounted, has_rebooted):
+    lake = unmounted
+    lake.put("old/file", "old")
+    unpack_queue(lake, "staging-4", has_rebooted)
+    lake.larder.start()
+    assert lake.larder.cli("flush", check=False).returncode == (6 if has_rebooted else 0)
+    assert lake.stored() == ({"old/file": b"old"} if has_rebooted else {HELD: b"held"})
+    assert has_rebooted or (lake.root / "new").stat().st_mode == 0o40710
+
+
 @pytest.mark.parametrize("has_rebooted", [False, True])
 def test_a_stored_queue_is_resumed_unless_the_machine_went_down(unmounted, has_rebooted):
     lake = unmounted
-    shutil.unpack_archive(ROOT / "tests/system/formats/staging-3.tar.gz", lake.larder.state)
-    system = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    for path in (lake.larder.state / "staging").glob("*.json"):
-        # The example was written for another bucket.
-        record = json.loads(path.read_text()) | {"location": None}
-        path.write_text(json.dumps(record if has_rebooted else record | {"system": system}))
+    unpack_queue(lake, "staging-3", has_rebooted)
     lake.refuse(403, HELD)
     lake.larder.start()
     assert (error_of(sync, lake.root), lake.stored()) == ("EIO", {})
@@ -259,10 +353,17 @@ def test_a_stored_queue_is_resumed_unless_the_machine_went_down(unmounted, has_r
     assert (lake.stored(), settled(lake.larder)) == (({}, queued | {"lost": b"mine"}) if has_rebooted else (queued, {"lost": b"mine"}))
 
 
+def test_a_rule_takes_precedence_over_the_setting(lake):
+    (lake.root / "held/direct").mkdir()
+    lake.larder.cli("rules", "set", "/lake/held/direct", "--no-write-back")
+    lake.refuse(400, "file")
+    assert [error_of(lake.write, name, "text") is None for name in [HELD, "held/direct/file"]] == [True, False]
+    assert "no write-back" in lake.larder.cli("rules").stdout
+
+
 @pytest.mark.parametrize(("arguments", "remedy"), [
     (["--writable", "lake"], "add --fuse DIR"),
     (["--fuse", "."], "add --writable lake"),
-    (["--writable", "lake", "--fuse", ".", "--peer-listen", "127.0.0.1:1"], "use it on a node without a cluster"),
 ])
 def test_write_back_is_refused_where_it_cannot_work(tmp_path, arguments, remedy):
     command = [BINARIES / "larder", "up", "--state", tmp_path / "state", "--mount", f"lake=file://{tmp_path}", "--write-back", "lake/d"]

@@ -341,7 +341,7 @@ def cut_power(larder, disk, has_committed):
     disk.run("mount", "-o", disk.options, disk.image, disk.path)
     this_boot = pathlib.Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
     earlier_boot = str(uuid.uuid4()).encode()
-    for record in larder.state.glob("staging/*.json"):
+    for record in [*larder.state.glob("staging/*.json"), *larder.state.glob("staging/*.name")]:
         record.write_bytes(record.read_bytes().replace(this_boot, earlier_boot))
 
 
@@ -358,6 +358,7 @@ def test_a_power_cut_tears_no_file_and_leaves_a_version_of_each(disk, unmounted,
     sync(lake.root)
     synced = {f"sample-{it}" for it in lake.keys("sample-")}
     list(train(lake.root, 1))
+    until(lambda: not lake.keys("step-0/shard"))
     if is_held:
         lake.refuse(400, "step-2/shard-1")
     assert last_action in train(lake.root, 2)
@@ -368,7 +369,7 @@ def test_a_power_cut_tears_no_file_and_leaves_a_version_of_each(disk, unmounted,
     kept = settled(lake.larder)
     stored = lake.stored()
     assert files_below(lake.root) == stored
-    # Step 1 has removed a stored checkpoint, which waited for all earlier uploads.
+    # The removal of the first checkpoint has waited for all earlier uploads.
     steps = [1] if is_held else [1, 2]
     latest = int(stored.pop("latest"))
     assert latest in steps
@@ -386,7 +387,7 @@ def test_a_power_cut_tears_no_file_and_leaves_a_version_of_each(disk, unmounted,
 
 
 TRAINER = """
-import pathlib, shutil, sys
+import os, pathlib, shutil, sys
 
 source = pathlib.Path(sys.argv[1])
 root = pathlib.Path(sys.argv[2])
@@ -408,6 +409,8 @@ for step in (2, 3):
             file.write(data[-10:])
     shutil.rmtree(root / f"checkpoint-{step - 1}", ignore_errors=True)
     pause_if(step == 3)
+    if phase == "rotating":
+        os.fsync(os.open(root, os.O_RDONLY))
 """
 
 
@@ -426,8 +429,7 @@ def test_a_kill_during_a_checkpoint_leaves_the_previous_one_in_the_store(lake, t
         (directory / "optimizer").write_bytes(content(f"optimizer {step}"))
         (directory / "weights").write_bytes(noise(size + step))
     written = files_below(source)
-    previous = {name: data for name, data in written.items() if name.startswith("checkpoint-2/")}
-    # Only the removal of a stored checkpoint waits for the next. Nothing syncs the second one.
+    names = {step: {it for it in written if it.startswith(f"checkpoint-{step}/")} for step in (1, 2, 3)}
     shutil.copytree(source / "checkpoint-1", lake.root / "checkpoint-1")
     sync(lake.root)
     lake.refuse(400, "checkpoint-3/optimizer")
@@ -441,7 +443,7 @@ def test_a_kill_during_a_checkpoint_leaves_the_previous_one_in_the_store(lake, t
     # Another machine would resume from this.
     stored = lake.stored()
     assert [name for name, data in stored.items() if data != written[name]] == []
-    assert previous.keys() <= stored.keys()
+    assert names[2] <= stored.keys() or (phase == "writing" and names[1] <= stored.keys())
     assert "checkpoint-3/optimizer" not in stored
     # This machine uploads the files that were closed, and not the one that was half written.
     lake.proxy.faults()
@@ -449,5 +451,5 @@ def test_a_kill_during_a_checkpoint_leaves_the_previous_one_in_the_store(lake, t
     sync(lake.root)
     unfinished = {"checkpoint-3/weights"} if phase == "writing" else set()
     assert settled(lake.larder).keys() == unfinished
-    closed = {name for name in written if not name.startswith("checkpoint-1/")} - unfinished
+    closed = (names[2] | names[3]) - unfinished if unfinished else names[3]
     assert lake.stored() == {name: written[name] for name in closed}

@@ -188,3 +188,15 @@ def test_rules_that_inherit_and_set_a_freshness_open(tmp_path):
             assert "priority low, quota 9 MiB, freshness 1h 0m, stale if error 1d 0h" in larder.cli("explain", path).stdout
     finally:
         larder.stop()
+
+
+def test_rules_that_choose_write_back_open(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/rules-3.tar.gz", "-C", tmp_path], check=True)
+    (tmp_path / "lake").mkdir()
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {"AWS_EC2_METADATA_DISABLED": "true"})
+    try:
+        larder.start()
+        rules = map(json.loads, larder.cli("rules", "--json").stdout.splitlines())
+        assert {it["path"]: it["write_back"] for it in rules} == {"/lake/runs": True, "/lake/runs/locks": False}
+    finally:
+        larder.stop()

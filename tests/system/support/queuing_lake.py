@@ -17,6 +17,7 @@ class QueuingLake(ProxiedLake):
         (self.root / "held").mkdir()
         # The store is probed in the background, and closes wait until it has passed.
         until(self.has_write_back)
+        sync(self.root)
         return self
 
     def has_write_back(self):
@@ -43,7 +44,8 @@ class QueuingLake(ProxiedLake):
     def changes(self):
         """The keys that requests have changed so far, in order."""
         lines = map(json.loads, self.proxy.log.read_text().splitlines())
-        paths = [it["path"] for it in lines if it["method"] in ("PUT", "DELETE") and it["status"] < 300]
+        changes = [it for it in lines if it["method"] in ("PUT", "DELETE") and it["status"] < 300]
+        paths = [it["path"] for it in changes if "uploadId" not in it["path"]]
         return [it.partition("?")[0].removeprefix(f"/{self.bucket}/") for it in paths]
 
     def release(self):

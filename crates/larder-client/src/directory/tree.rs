@@ -23,8 +23,9 @@ use super::{
     strategy::{LookupHistory, LookupStrategy},
 };
 use crate::{
-    Caller, access::Action, auth::Authorizer, mount_table::MountTable, names::is_valid_name,
-    prefetch::SiblingPrefetcher, resources::Resources, worker_link::WorkerLink,
+    Caller, UploadScope, access::Action, auth::Authorizer, mount_table::MountTable,
+    names::is_valid_name, prefetch::SiblingPrefetcher, resources::Resources,
+    worker_link::WorkerLink,
 };
 
 /// Maximum concurrent metadata requests for files that were listed without a version.
@@ -91,6 +92,7 @@ impl DirectoryTree {
     ) -> Result<LookupResult> {
         let mut access = self.authorizer.admit(caller, Action::Stat, directory)?;
         request::note_path(directory.mount.as_str(), &[directory.key.as_str(), name]);
+        self.mounts.recall(caller, level_of(directory)).await?;
         access.record_result(self.find_name(directory, name, on_opaque).await)
     }
 
@@ -233,6 +235,7 @@ impl DirectoryTree {
         token: Option<String>,
     ) -> Result<DirectoryPage> {
         let mut access = self.authorizer.admit(caller, Action::List, directory)?;
+        self.mounts.recall(caller, level_of(directory)).await?;
         access.record_result(self.fetch_entries(directory, token).await)
     }
 
@@ -389,4 +392,8 @@ fn to_page(page: &ListPage, prefix: &str, shadowed_later: &[String]) -> Director
         .map(|(_, name, node)| DirectoryEntry { name: name.to_owned(), node })
         .collect();
     DirectoryPage { entries, next: page.next.clone(), age: Duration::ZERO }
+}
+
+fn level_of(directory: &Path) -> UploadScope<'_> {
+    UploadScope::Level(&directory.mount, directory.key.as_str())
 }

@@ -3,7 +3,6 @@
 
 use std::{fs::File, sync::Arc, time::Duration};
 
-use futures::future::join_all;
 use larder_core::{FileStatus, MountName, OpenFile, Path, RangeSpec, Result};
 use larder_protocol::wire::{
     message::{
@@ -18,7 +17,7 @@ use super::Filesystem;
 use crate::{
     Caller, Grant, Writer,
     auth::unauthorized,
-    directory::{DirectoryPage, LookupResult, Node, root},
+    directory::{DirectoryPage, LookupResult, Node},
     handle::FileHandle,
     read::{ReadOptions, ReadStream},
 };
@@ -235,14 +234,6 @@ impl Filesystem {
     /// Removes a file. A missing file is not an error.
     pub fn remove(&self, grant: &Grant, path: Path) -> impl Future<Output = Result<()>> {
         self.writer.remove(grant, path, Removal::default())
-    }
-
-    /// Waits until the stores have all files that the FUSE mount has queued.
-    /// Fails as [`crate::QueuedUploads::flush`], after it has tried every mount.
-    pub async fn flush_all(&self) -> Result<()> {
-        let Some(queued) = self.queued_uploads() else { return Ok(()) };
-        let roots = Vec::from_iter(self.mounts().iter().map(|it| root(it.name.clone())));
-        join_all(roots.iter().map(|it| queued.flush(it))).await.into_iter().collect()
     }
 
     /// Returns the writer, for multipart uploads, forwarded requests, links, buckets and jobs.

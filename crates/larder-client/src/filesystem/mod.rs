@@ -12,6 +12,7 @@ mod files;
 mod link;
 mod moves;
 mod node;
+mod queues;
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -33,7 +34,6 @@ use crate::{
     mount_table::{MountListener, MountTable},
     namespace::Namespace,
     prefetch::{OpenModels, Prefetcher},
-    queued_uploads::QueuedUploads,
     read::StreamReader,
     resources::Resources,
     worker_link::WorkerLink,
@@ -194,16 +194,6 @@ impl Filesystem {
     /// Fails with `NotFound`, with the existing mounts listed in the message.
     pub fn mount(&self, name: &MountName) -> Result<MountRecord> {
         self.mounts.mount(name)
-    }
-
-    /// Makes the other front ends wait for these uploads. Only the first call has an effect.
-    pub fn set_queued_uploads(&self, queued: &Arc<dyn QueuedUploads>) {
-        self.mounts.queued_uploads.get_or_init(|| Arc::downgrade(queued));
-    }
-
-    /// Returns the upload queues of the FUSE mount, if it uses write-back.
-    pub fn queued_uploads(&self) -> Option<Arc<dyn QueuedUploads>> {
-        self.mounts.queued_uploads.get()?.upgrade()
     }
 
     /// Sets the snapshot discoverer. Only the first call has an effect.

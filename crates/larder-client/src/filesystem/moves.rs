@@ -133,6 +133,7 @@ impl Filesystem {
     /// Sets what grants claims. Until then, only the rename of a directory excludes other changes.
     pub fn set_claims(&self, claims: &Arc<dyn NameClaims>) {
         self.claims.get_or_init(|| Arc::downgrade(claims));
+        self.mounts.queues.peers.get_or_init(|| Arc::downgrade(claims) as _);
     }
 
     /// Excludes the changes that conflict with `change`, until the guard is dropped.

@@ -52,7 +52,7 @@ impl FileOpener {
     pub(crate) async fn open(&self, caller: &Caller, path: &Path) -> Result<FileHandle> {
         let guard = self.transfers.transfer_guard(caller, Action::Read, path);
         let mut access = self.authorizer.admit(caller, Action::Read, path)?;
-        self.mounts.recall(caller, UploadScope::File(path)).await?;
+        self.mounts.recall(caller, UploadScope::Name(path)).await?;
         let reply = self
             .delegated
             .authorized_status((caller, &mut access), StatRequest::new(path.clone()))

@@ -88,7 +88,7 @@ impl StreamReader {
         // change made after authorization.
         let guard = self.transfers.transfer_guard(caller, Action::Read, path);
         let mut access = self.authorizer.admit(caller, Action::Read, path)?;
-        self.mounts.recall(caller, UploadScope::File(path)).await?;
+        self.mounts.recall(caller, UploadScope::Name(path)).await?;
         self.transfers.charge(guard.as_ref(), path);
         // Disable zero-copy sends for a rate-limited caller: bytes sent directly from the page
         // cache cannot be throttled.

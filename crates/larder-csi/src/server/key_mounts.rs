@@ -111,12 +111,6 @@ impl KeyMounts {
 
     /// Returns the mount with this name, which is made if necessary.
     pub(super) fn provide(&self, name: &Arc<str>) -> Result<VolumeSource> {
-        if self.parts.settings.write_back.is_some() {
-            return Err(Error::unsupported(
-                "a volume would not see the files that write-back has queued; remove write_back \
-                 from this node's configuration",
-            ));
-        }
         let mut mounts = self.mounts.lock();
         let mounts = mounts.as_mut().ok_or_else(|| Error::unavailable("the server is stopping"))?;
         if mounts.get(name).is_none_or(|it| it.front_end.device_number().is_none()) {
@@ -199,7 +193,6 @@ impl KeyMounts {
             allow_other: true,
             staging: settings.staging.as_deref().map(|it| key_staging(it, name)),
             starts_read_only: false,
-            write_back: None,
             key: Some(key_of(name).into()),
             is_id_mappable: name.ends_with(ID_MAPPABLE),
             ..settings.clone()

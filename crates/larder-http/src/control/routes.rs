@@ -66,8 +66,11 @@ struct ListQuery {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct FlushBody {
-    /// A file or a directory. The default is all mounts.
+    /// A file or a directory. The default is all that this node has queued.
     path: Option<String>,
+    /// Whether to leave out what other nodes have queued at that path.
+    #[serde(default)]
+    only_this_node: bool,
 }
 
 pub(super) fn router(context: HttpContext) -> Router {
@@ -176,6 +179,9 @@ async fn flush(call: Call, JsonBody(body): JsonBody<FlushBody>) -> JsonReply<()>
     let Some(path) = body.path else { return Ok(Json(filesystem.flush_all().await?)) };
     let path: Path = path.parse()?;
     filesystem.mount(&path.mount)?;
-    let Some(queued) = filesystem.queued_uploads() else { return Ok(Json(())) };
-    Ok(Json(queued.flush(&path).await?))
+    match body.only_this_node {
+        true => filesystem.flush_on_node(&path).await?,
+        false => filesystem.flush(&path).await?,
+    }
+    Ok(Json(()))
 }

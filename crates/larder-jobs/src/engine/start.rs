@@ -273,15 +273,14 @@ fn options_for_retry(job: &Job, now: UnixMillis) -> JobOptions {
 
 impl Scheduler {
     /// Mounts any snapshot that the job reads, since this node may not have mounted it yet. Also
-    /// has the files uploaded that the FUSE mount has queued where the job works.
+    /// has the files uploaded that FUSE mounts have queued where the job works.
     pub(crate) async fn discover(&self, work: &JobKind) -> Result<()> {
         for location in work.command_line().1 {
             if !is_local(location) {
-                let mount = location.parse::<Path>()?.mount;
+                let Path { mount, key } = &location.parse()?;
                 self.filesystem.discover(mount.as_str()).await?;
-                if let Some(queued) = self.filesystem.queued_uploads() {
-                    queued.wait_for(UploadScope::Mount(&mount)).await?;
-                }
+                self.filesystem.recall(None, UploadScope::Mount(mount)).await?;
+                self.filesystem.recall(None, UploadScope::Prefix(mount, key.as_str())).await?;
             }
         }
         Ok(())

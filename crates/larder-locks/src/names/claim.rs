@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a claim covers, and which claims conflict.
 
+use larder_client::directory_part;
 use serde::{Deserialize, Serialize};
 
 /// The right to make one kind of change to a name.
@@ -36,7 +37,7 @@ pub(super) enum ClaimKind {
 impl Claim {
     /// Returns the directory whose delegation would cover the name.
     pub(super) fn directory(&self) -> &str {
-        self.uri.rfind('/').map_or("", |slash| &self.uri[..=slash])
+        directory_part(&self.uri)
     }
 
     /// Returns whether a node that has this claim keeps another node from `wanted`.

@@ -7,6 +7,7 @@
 use std::{collections::BTreeSet, mem::replace, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use larder_client::ClaimOrder;
 use larder_core::{Error, Result, background::spawn_service};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -35,6 +36,14 @@ pub(crate) struct Holder {
     pub(super) witness: Witness,
     session_turn: tokio::sync::Mutex<()>,
     lease_turn: tokio::sync::Mutex<()>,
+}
+
+/// Keeps the other nodes out of a delegated directory, even after a recall, until it is dropped.
+#[derive(derive_more::Debug)]
+#[debug("{call:?}")]
+pub(crate) struct PinnedDelegation {
+    table: Arc<Mutex<NameTable>>,
+    call: CallId,
 }
 
 /// What came of one attempt to get the claims of a call.
@@ -99,6 +108,15 @@ impl Holder {
         }
         let message = NameMessage::FindCreators { node, claim };
         self.members.call(arbiter, &message, SEARCH_TIMEOUT).await.unwrap_or_default()
+    }
+
+    /// Pins the delegation of a directory, if this node has it.
+    pub(crate) fn pin_delegation(&self, directory: &str) -> Option<PinnedDelegation> {
+        let claim = Claim { uri: directory.to_owned(), kind: ClaimKind::Delegation };
+        let call = self.table.lock().begin("write-back", vec![claim], ClaimOrder::Last);
+        let pin = PinnedDelegation { table: Arc::clone(&self.table), call };
+        let is_held = self.table.lock().hold_delegated(call, None, self.members.now());
+        is_held.then_some(pin)
     }
 
     pub(super) fn vote(&self, candidate: ArbiterId) -> bool {
@@ -255,6 +273,19 @@ impl Holder {
             }
             () = replaced => Err(no_response(arbiter)),
         }
+    }
+}
+
+impl PinnedDelegation {
+    /// Keeps the delegation from expiring. Returns `false` if it has been recalled.
+    pub(crate) fn renew(&self, now: Duration) -> bool {
+        self.table.lock().renew_delegation(self.call, now)
+    }
+}
+
+impl Drop for PinnedDelegation {
+    fn drop(&mut self) {
+        self.table.lock().end(self.call);
     }
 }
 

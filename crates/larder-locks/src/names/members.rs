@@ -87,6 +87,19 @@ impl Members {
         presences.filter(|(_, it)| *it == Presence::Responding).map(|(node, _)| node).collect()
     }
 
+    /// Returns the other nodes that take part in claims, and are not lost.
+    pub(crate) fn live_peers(&self) -> Vec<u64> {
+        let own = self.environment.host.node();
+        self.view().live.into_iter().filter(|node| *node != own).collect()
+    }
+
+    /// Returns the other nodes that are not lost, if they all respond and take part in claims.
+    pub(crate) fn peers_if_all_respond(&self) -> Option<BTreeSet<u64>> {
+        let view = self.view();
+        let peers = self.responding();
+        (!view.has_outsiders && view.live.len() == peers.len() + 1).then_some(peers)
+    }
+
     /// Returns the live node with the lowest id.
     pub(crate) fn arbiter(&self) -> u64 {
         self.view().live.into_iter().min().expect("this node is live")

@@ -25,6 +25,6 @@ mod service;
 mod table;
 mod witness;
 
-pub(crate) use holder::Holder;
+pub(crate) use holder::{Holder, PinnedDelegation};
 pub(crate) use members::Members;
 pub(crate) use service::NameService;

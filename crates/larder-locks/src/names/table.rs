@@ -144,7 +144,10 @@ impl NameTable {
         let call =
             self.calls.get(&id).filter(|it| it.order == ClaimOrder::Last && !it.is_creation())?;
         let earlier = self.calls.range(..id).map(|(_, it)| it);
-        earlier.filter(|it| !it.is_creation()).find_map(|it| find_blocker(&it.claims, &call.claims))
+        let is_pin = |it: &Call| it.claims.iter().any(|it| it.kind == ClaimKind::Delegation);
+        earlier
+            .filter(|it| !it.is_creation() && !is_pin(it))
+            .find_map(|it| find_blocker(&it.claims, &call.claims))
     }
 
     /// Lets a call go on without an arbiter.
@@ -183,6 +186,14 @@ impl NameTable {
         call.state = CallState::Holding(tickets);
         call.lease = lease.cloned();
         true
+    }
+
+    /// Marks the delegation that a call runs under as used. Returns `false` if that has ended.
+    pub(super) fn renew_delegation(&mut self, id: CallId, now: Duration) -> bool {
+        let call = &self.calls[&id];
+        let delegation = self.delegations.get_mut(call.claims[0].directory());
+        let own = delegation.filter(|it| call.tickets().contains(&it.ticket));
+        own.map(|it| it.used = now).is_some()
     }
 
     /// Returns the next request of a call, which replaces its earlier ones.

@@ -35,6 +35,9 @@ pub struct RuleReport {
     /// How much longer it may be used while the store is unreachable, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_if_error_s: Option<u64>,
+    /// Whether FUSE mounts queue their changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_back: Option<bool>,
     /// Whether the settings that it does not name come from the rules above it. If not, they have
     /// their defaults.
     #[serde(default)]

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The barriers that wait for queued files.
+//! The barriers that wait for queued changes, and the limits of a queue.
 //!
 //! A queued upload takes no lock but that of its draft. So a barrier may be passed under any other.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_client::{QueuedUploads, UploadScope};
@@ -11,25 +11,44 @@ use larder_core::{
     Key, MountName, Path, Result,
     request::{Wait, waiting},
 };
+use rustix::process::{Resource, getrlimit};
 
 use super::queue::UploadQueue;
 use crate::{draft::Draft, drafts::Drafts, staging::Staging};
 
+/// Beyond these limits of a queue, a call waits for its own change.
+const FILES_MAX: u64 = 10_000;
+const BYTES_MAX: u64 = 64 << 30;
+const AGE_MAX: Duration = Duration::from_secs(300);
+/// Each queued file is open. Together they take at most this fraction of the descriptors.
+const DESCRIPTORS_DIVISOR: u64 = 8;
+
 impl Staging {
-    /// Has all files uploaded that are queued on `mount`, and waits for that.
+    /// Has all changes that are queued on `mount` sent to the store, and waits for that.
     ///
-    /// Fails with `Unavailable` if an upload fails.
+    /// Fails with `Unavailable` if one fails.
     pub async fn wait_for_queue(&self, mount: &MountName) -> Result<()> {
         let Some(queue) = self.queues.get(mount) else { return Ok(()) };
         Box::pin(waiting(Wait::Store, queue.wait_for_all())).await
     }
 
-    /// Fails once if a queued file at or below `top` has been set aside.
+    /// Like [`Self::wait_for_queue`], for the new directories and the removals in `scope`.
+    pub async fn wait_for_names(&self, scope: UploadScope<'_>) -> Result<()> {
+        let Some(queue) = self.queues.get(scope.mount()) else { return Ok(()) };
+        Box::pin(waiting(Wait::Store, queue.wait_for(&self.names.select(scope)))).await
+    }
+
+    /// Fails once if a queued change at or below `top` has been given up.
     pub fn report_losses(&self, top: &Path) -> Result<()> {
         self.losses.report(top)
     }
 
-    /// Returns whether any file is queued on `mount`.
+    /// Returns whether a queued change has been given up, and no barrier has reported that yet.
+    pub fn has_losses(&self) -> bool {
+        !self.losses.is_empty()
+    }
+
+    /// Returns whether any change is queued on `mount`.
     pub fn has_queued_files(&self, mount: &MountName) -> bool {
         self.queues.get(mount).is_some_and(|it| it.size().entries > 0)
     }
@@ -37,24 +56,44 @@ impl Staging {
     pub(super) fn queue_of(&self, mount: &MountName) -> Arc<UploadQueue> {
         self.queues.get_or_create(mount, self.filesystem.clock())
     }
+
+    pub(super) fn is_full(&self, queue: &UploadQueue) -> bool {
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let free = self.space().map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        let size = queue.size();
+        size.entries as u64 > FILES_MAX.min(descriptors / DESCRIPTORS_DIVISOR)
+            || size.bytes > BYTES_MAX.min(free)
+            || size.age > AGE_MAX
+    }
+}
+
+impl Drafts {
+    fn select(&self, scope: UploadScope<'_>) -> Vec<Arc<Draft>> {
+        match scope {
+            UploadScope::Name(path) => Vec::from_iter(self.get(path)),
+            UploadScope::Level(mount, prefix) | UploadScope::Prefix(mount, prefix) => {
+                let Ok(key) = Key::new(prefix) else { return Vec::new() };
+                let mut below = self.below(&Path::new(mount.clone(), key));
+                if matches!(scope, UploadScope::Level(..)) {
+                    below.retain(|(path, _)| !path.key.as_str()[prefix.len()..].contains('/'));
+                }
+                below.into_iter().map(|(_, draft)| draft).collect()
+            }
+            UploadScope::Parents(_) | UploadScope::Mount(_) => Vec::new(),
+        }
+    }
 }
 
 #[async_trait]
 impl QueuedUploads for Drafts {
     async fn wait_for(&self, scope: UploadScope<'_>) -> Result<()> {
-        let (mount, drafts): (_, Vec<Arc<Draft>>) = match scope {
-            UploadScope::File(path) => (&path.mount, Vec::from_iter(self.get(path))),
-            UploadScope::Prefix(mount, prefix) if let Ok(key) = Key::new(prefix) => {
-                let below = self.below(&Path::new(mount.clone(), key));
-                (mount, below.into_iter().map(|(_, draft)| draft).collect())
-            }
-            UploadScope::Prefix(mount, _) | UploadScope::Mount(mount) => {
-                return self.staging.wait_for_queue(mount).await;
-            }
-        };
-        let Some(queue) = self.staging.queues.get(mount) else { return Ok(()) };
-        let entries = drafts.into_iter().filter_map(|it| it.queue_entries());
-        let ids = Vec::from_iter(entries.flat_map(|(_, ids)| ids));
+        let Some(queue) = self.staging.queues.get(scope.mount()) else { return Ok(()) };
+        if let UploadScope::Mount(mount) = scope {
+            return self.staging.wait_for_queue(mount).await;
+        }
+        let mut ids = self.staging.names.select(scope);
+        let entries = self.select(scope).into_iter().filter_map(|it| it.queue_entries());
+        ids.extend(entries.flat_map(|(_, ids)| ids));
         waiting(Wait::Store, queue.wait_for(&ids)).await
     }
 

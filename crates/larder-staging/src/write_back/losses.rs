@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The queued files that were set aside. Their programs saw a successful close, so the next flush
-//! of their directory fails.
+//! The queued changes that were given up. Their programs saw them succeed, so the next flush of
+//! their directory fails.
 //!
 //! Until then, each has a file `NUMBER.lost` with its path in the staging directory, so that a
 //! restart does not hide it.
@@ -36,13 +36,17 @@ impl Losses {
         Self(Mutex::new(losses.filter_map(read).collect()))
     }
 
-    /// Records that the file `staged` will not reach `path`.
+    /// Records that the change of `path` in the local file `staged` will not reach the store.
     pub(crate) fn record(&self, staged: &LocalPath, path: &Path) {
         let file = staged.with_extension(LOSS);
         if let Err(error) = fs::write(&file, serde_json::to_vec(path).unwrap_or_default()) {
             tracing::warn!(%path, %error, "failed to record that a queued file was set aside");
         }
         self.0.lock().push(Loss { path: path.clone(), file });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
     }
 
     /// Fails if there are losses at or below `top`, and forgets them.
@@ -55,12 +59,12 @@ impl Losses {
         }
         let files = match losses.as_slice() {
             [] => return Ok(()),
-            [only] => format!("{} was", only.path),
-            [first, others @ ..] => format!("{} and {} more were", first.path, others.len()),
+            [only] => only.path.to_string(),
+            [first, others @ ..] => format!("{} and {} more", first.path, others.len()),
         };
         Err(Error::unavailable(format!(
-            "{files} set aside instead of being uploaded; `larder status --verbose` shows why and \
-             where"
+            "the queued change of {files} has not reached the store; the log says why, and `larder \
+             status --verbose` shows the files that were set aside"
         )))
     }
 }

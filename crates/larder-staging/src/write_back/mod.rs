@@ -10,20 +10,29 @@
 //! |---|---|
 //! | `barrier` | waiting for the queued files of a directory or a mount |
 //! | `queued_draft` | how a draft enters, changes in and leaves its queue |
+//! | `queued_names` | new directories and removals, which are queued without a draft |
+//! | `name_table`, `name_record` | their state; their records on disk, and their requests |
 //! | `order` | which files must not overtake earlier ones |
 //! | `queues` | the queue of each mount |
 //! | `queue` | when each upload may start |
-//! | `losses` | the queued files that were set aside, until a barrier has reported them |
+//! | `times` | whether another client has written before a queued change, or after it |
+//! | `losses` | the queued changes that were given up, until a barrier has reported them |
 
 mod barrier;
 mod losses;
+mod name_record;
+mod name_table;
 mod order;
 mod queue;
 mod queued_draft;
+mod queued_names;
 mod queues;
+mod times;
 
 pub(crate) use losses::{LOSS, Losses};
-pub use order::is_table_commit;
+pub use name_table::NameChange;
+pub(crate) use name_table::QueuedNames;
+pub use order::{is_marker, is_table_commit};
 pub use queue::UploadTurn;
 pub(crate) use queue::{QueuePlace, QueuedClose};
 pub(crate) use queues::UploadQueues;

@@ -4,13 +4,11 @@
 //! Those are the files that discard stored data, and the *markers*, which tell a reader that other
 //! files are complete. All others are uploaded in parallel.
 
+use larder_client::has_marker_name;
 use larder_core::table_layout::{CommitFile, DELTA_LOG};
 
 use crate::draft::DraftState;
 
-/// A file with one of these in its name is a marker. So is every empty file.
-const MARKER_WORDS: [&str; 7] =
-    ["commit", "complete", "done", "latest", "manifest", "metadata", "success"];
 /// The directories in which Delta, Hudi and Lance commit.
 const COMMIT_DIRECTORIES: [&str; 3] = [DELTA_LOG, ".hoodie", "_versions"];
 
@@ -18,7 +16,7 @@ impl DraftState {
     pub(crate) fn is_ordered(&self) -> bool {
         let is_append = self.stored.is_some() && self.edits.edited <= self.bytes.saved;
         let discards_data = self.base().is_some() && !is_append;
-        discards_data || self.stat.length == 0 || is_marker(self.path.key.as_str())
+        discards_data || is_marker(self.path.key.as_str(), self.stat.length)
     }
 }
 
@@ -31,9 +29,9 @@ pub fn is_table_commit(key: &str) -> bool {
         || CommitFile::of(key).is_some()
 }
 
-fn is_marker(key: &str) -> bool {
-    let name = key.rsplit('/').next().unwrap_or(key).to_ascii_lowercase();
-    MARKER_WORDS.iter().any(|word| name.contains(word)) || is_table_commit(key)
+/// Returns whether a file with this key and length may say that other files are complete.
+pub fn is_marker(key: &str, length: u64) -> bool {
+    length == 0 || has_marker_name(key) || is_table_commit(key)
 }
 
 #[cfg(test)]
@@ -51,7 +49,7 @@ mod tests {
             "t/metadata/version-hint.text",
         ];
         let others = ["done/part-0.parquet", "t/metadata/snap-1.avro", "_versions", "model.pt"];
-        assert_eq!(markers.map(is_marker), [true; 6]);
-        assert_eq!(others.map(is_marker), [false; 4]);
+        assert_eq!(markers.map(|key| is_marker(key, 1)), [true; 6]);
+        assert_eq!(others.map(|key| is_marker(key, 1)), [false; 4]);
     }
 }

@@ -14,7 +14,8 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Error, Path, Result, background::standby};
+use larder_client::QueuePermit;
+use larder_core::{Clock, Error, Path, Result, UnixMillis, background::standby};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -39,6 +40,12 @@ pub(crate) struct QueuePlace {
     pub(crate) sequence: u64,
     /// Whether it waits for all entries before it.
     pub(crate) is_ordered: bool,
+    /// A removal waits at least for the uploads before it, but not for other removals.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_removal: bool,
+    /// When it took this place.
+    #[serde(default)]
+    pub(crate) time: Option<UnixMillis>,
 }
 
 /// What a queue holds.
@@ -84,8 +91,10 @@ struct QueueState {
     entries: HashMap<EntryId, Entry>,
     /// All entries, by their sequence numbers.
     all: BTreeSet<(u64, EntryId)>,
-    /// The ordered ones among them.
-    ordered: BTreeSet<(u64, EntryId)>,
+    /// Those that wait for earlier ones.
+    followers: BTreeSet<(u64, EntryId)>,
+    /// Those that are not removals.
+    uploads: BTreeSet<(u64, EntryId)>,
     bytes: u64,
     /// The source of ids, of sequence numbers and of the times of failures.
     counter: u64,
@@ -103,6 +112,7 @@ struct Entry {
     holders: u8,
     /// Notified when its turn may have come, and when it ends.
     wake: Arc<Notify>,
+    permits: Vec<QueuePermit>,
 }
 
 /// How much an upload is needed. A failure resets this.
@@ -140,7 +150,8 @@ impl UploadQueue {
 
     /// Returns a position at the tail of the queue.
     pub(crate) fn last_place(&self, is_ordered: bool) -> QueuePlace {
-        QueuePlace { sequence: self.state.lock().next(), is_ordered }
+        let sequence = self.state.lock().next();
+        QueuePlace { sequence, is_ordered, is_removal: false, time: Some(self.clock.now()) }
     }
 
     pub(crate) fn insert(self: &Arc<Self>, place: QueuePlace, bytes: u64) -> Ticket {
@@ -152,6 +163,7 @@ impl UploadQueue {
             failure: None,
             holders: 1,
             wake: Arc::default(),
+            permits: Vec::new(),
         };
         let mut state = self.state.lock();
         state.counter = state.counter.max(place.sequence);
@@ -237,6 +249,12 @@ impl UploadQueue {
     }
 }
 
+impl QueuePlace {
+    fn is_follower(self) -> bool {
+        self.is_ordered || self.is_removal
+    }
+}
+
 impl Ticket {
     pub(crate) fn place(&self) -> QueuePlace {
         self.queue.state.lock().entry(self.id).place
@@ -254,11 +272,16 @@ impl Ticket {
         state.entry(self.id).failure.as_ref().is_some_and(|it| is_lasting(&it.error))
     }
 
-    /// Returns whether an ordered entry other than `except` waits for this one.
+    /// Returns whether an entry other than `except` waits for this one.
     pub(crate) fn has_follower(&self, except: &[EntryId]) -> bool {
         let mut state = self.queue.state.lock();
         let own = (state.entry(self.id).place.sequence, self.id);
-        state.ordered.range(own..).any(|(_, id)| *id != self.id && !except.contains(id))
+        state.followers.range(own..).any(|(_, id)| *id != self.id && !except.contains(id))
+    }
+
+    /// Keeps `permits` until the entry ends, instead of its earlier ones.
+    pub(crate) fn keep(&self, permits: Vec<QueuePermit>) {
+        self.queue.state.lock().entry(self.id).permits = permits;
     }
 
     pub(crate) fn add_bytes(&self, bytes: u64) {
@@ -333,7 +356,8 @@ impl QueueState {
     fn insert(&mut self, id: EntryId, entry: Entry) {
         let key = (entry.place.sequence, id);
         self.all.insert(key);
-        self.ordered.extend(entry.place.is_ordered.then_some(key));
+        self.followers.extend(entry.place.is_follower().then_some(key));
+        self.uploads.extend((!entry.place.is_removal).then_some(key));
         self.bytes += entry.bytes;
         self.entries.insert(id, entry);
     }
@@ -342,7 +366,15 @@ impl QueueState {
         let entry = self.entries.remove(&id).expect("a ticket or a turn keeps its entry");
         let key = (entry.place.sequence, id);
         self.all.remove(&key);
-        self.ordered.remove(&key);
+        self.followers.remove(&key);
+        if self.uploads.remove(&key) {
+            let unblocked = self.all.range(key..).take_while(|it| !self.follows_upload(**it));
+            unblocked.take_while(|(_, id)| self.entries[id].place.is_removal).for_each(
+                |(_, id)| {
+                    self.entries[id].wake.notify_waiters();
+                },
+            );
+        }
         self.bytes -= entry.bytes;
         if let Some(first) = self.first().filter(|first| self.entries[first].place.is_ordered) {
             self.entries[&first].wake.notify_waiters();
@@ -351,7 +383,13 @@ impl QueueState {
     }
 
     fn is_blocked(&self, id: EntryId) -> bool {
-        self.entries[&id].place.is_ordered && self.first() != Some(id)
+        let QueuePlace { sequence, is_ordered, is_removal, .. } = self.entries[&id].place;
+        (is_ordered && self.first() != Some(id))
+            || (is_removal && self.follows_upload((sequence, id)))
+    }
+
+    fn follows_upload(&self, key: (u64, EntryId)) -> bool {
+        self.uploads.first().is_some_and(|first| *first < key)
     }
 
     /// Returns `None` if the entry has ended.
@@ -369,7 +407,7 @@ impl QueueState {
     /// Ends the delay of these entries and of those that they wait for. Returns the counter.
     fn demand_all(&mut self, ids: &[EntryId]) -> u64 {
         let places = ids.iter().filter_map(|id| Some(self.entries.get(id)?.place));
-        let last = places.filter(|it| it.is_ordered).map(|it| it.sequence).max().unwrap_or(0);
+        let last = places.filter(|it| it.is_follower()).map(|it| it.sequence).max().unwrap_or(0);
         let earlier = self.all.iter().take_while(|(sequence, _)| *sequence < last);
         for id in Vec::from_iter(earlier.map(|(_, id)| *id).chain(ids.iter().copied())) {
             self.demand(id, Demand::Soon);

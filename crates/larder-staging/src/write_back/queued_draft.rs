@@ -3,14 +3,16 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use larder_client::Grant;
+use larder_client::{Grant, QueuePermit};
 use larder_core::{
     Error, FileStatus, Path, Result, Version,
     request::{Wait, waiting},
 };
-use rustix::process::{Resource, getrlimit};
 
-use super::queue::{EntryId, QueuePlace, QueuedClose, Ticket, UploadQueue, UploadTurn};
+use super::{
+    queue::{EntryId, QueuePlace, QueuedClose, Ticket, UploadQueue, UploadTurn},
+    times::{PERMIT_AGE_MAX, is_written_after, is_written_before},
+};
 use crate::{
     change_set::EditKind,
     draft::{DataSource, Draft, DraftState},
@@ -19,21 +21,13 @@ use crate::{
     writer::user_of,
 };
 
-/// Beyond these limits of a queue, a close waits for its upload.
-const FILES_MAX: u64 = 10_000;
-const BYTES_MAX: u64 = 64 << 30;
-const AGE_MAX: Duration = Duration::from_secs(300);
-/// Each queued file is open. Together they take at most this fraction of the descriptors.
-const DESCRIPTORS_DIVISOR: u64 = 8;
-/// The precision of a store's modification times.
-const STORE_TIME_PRECISION: Duration = Duration::from_secs(1);
-
 impl Draft {
     /// Queues a file that a program has closed. Returns `false` if it must be saved now instead.
-    pub fn enqueue(&self) -> bool {
+    pub fn enqueue(&self, permit: QueuePermit) -> bool {
         let mut state = self.lock();
         if state.is_queued() {
             self.add_appends(&mut state);
+            state.keep_permit(&permit);
             return true;
         }
         let DataSource::Staged(staged) = state.source.clone() else { return false };
@@ -50,12 +44,35 @@ impl Draft {
         state.recorded = Some(Completeness::Whole);
         // The upload's precondition follows from the draft's base.
         self.confirm_claim(&mut state);
+        state.keep_permit(&permit);
         true
+    }
+
+    /// Gives a queued draft the permit of its directory, after a restart or a rename.
+    pub fn keep_permit(&self, permit: &QueuePermit) {
+        self.lock().keep_permit(permit);
     }
 
     /// Returns whether the draft waits in an upload queue, or is being uploaded from there.
     pub fn is_queued(&self) -> bool {
         self.lock().is_queued()
+    }
+
+    /// Returns whether the draft was queued a moment ago, so that no other node has used its name.
+    pub fn has_fresh_permit(&self) -> bool {
+        let state = self.lock();
+        let now = self.staging.filesystem.clock().elapsed();
+        let is_fresh = |it: &QueuedClose| now < it.ticket.queued_at() + PERMIT_AGE_MAX;
+        !state.is_late && state.queued.first().is_some_and(is_fresh)
+    }
+
+    /// Returns whether `found` has the version of the draft's base, but was stored after the draft
+    /// was queued. Only an ordered draft can tell, because it takes no appends during its upload.
+    pub(crate) fn is_overtaken_by(&self, found: &FileStatus) -> bool {
+        let state = self.lock();
+        let time = state.queue_place().filter(|it| it.is_ordered).and_then(|it| it.time);
+        state.base() == Some(&found.version)
+            && time.is_some_and(|it| is_written_after(found, it.to_system_time()))
     }
 
     /// Waits until the queued draft may be uploaded. Returns `None` if it leaves the queue first.
@@ -66,13 +83,7 @@ impl Draft {
 
     /// Waits for the upload of the draft if its queue is over a limit.
     pub async fn wait_if_queue_is_full(&self) -> Result<()> {
-        let Some((queue, _)) = self.queue_entries() else { return Ok(()) };
-        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let free = self.staging.space().map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
-        let size = queue.size();
-        let is_full = size.entries as u64 > FILES_MAX.min(descriptors / DESCRIPTORS_DIVISOR)
-            || size.bytes > BYTES_MAX.min(free)
-            || size.age > AGE_MAX;
+        let is_full = self.queue_entries().is_some_and(|(queue, _)| self.staging.is_full(&queue));
         if is_full { self.wait_for_upload().await } else { Ok(()) }
     }
 
@@ -90,17 +101,20 @@ impl Draft {
         Ok(())
     }
 
-    /// Waits for the queued uploads that a save outside the queue must not overtake.
-    pub async fn wait_for_earlier_uploads(&self) -> Result<()> {
-        if self.staging.queues.is_unused() {
-            return Ok(());
-        }
+    /// Waits for the queued uploads that a save outside the queue must not overtake: those of this
+    /// mount, and then `others`. If they fail, so has the save.
+    pub async fn wait_for_earlier_uploads(
+        &self,
+        others: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
         self.wait_for_upload().await?;
-        if !(self.has_unsaved_data() && self.lock().is_ordered()) {
-            return Ok(());
-        }
-        let waited = self.staging.wait_for_queue(&self.path().mount).await;
-        waited.inspect_err(|_| self.lock().is_late = true)
+        let earlier = async {
+            if self.has_unsaved_data() && self.lock().is_ordered() {
+                self.staging.wait_for_queue(&self.path().mount).await?;
+            }
+            others.await
+        };
+        earlier.await.inspect_err(|_| self.lock().is_late = true)
     }
 
     /// Returns whether the store knows nothing of the draft, and no queued marker stands for it.
@@ -158,8 +172,7 @@ impl Draft {
         let state = self.lock();
         let Some(QueuedClose { ticket, .. }) = state.queued.first() else { return false };
         let waited = self.staging.filesystem.clock().elapsed().saturating_sub(ticket.queued_at());
-        let stored_by = found.modified.to_system_time() + STORE_TIME_PRECISION;
-        let is_newer = state.is_overwrite && stored_by + waited <= self.staging.now();
+        let is_newer = state.is_overwrite && is_written_before(found, self.staging.now() - waited);
         if is_newer {
             ticket.move_to(QueuePlace { is_ordered: true, ..ticket.place() });
         }
@@ -234,6 +247,14 @@ impl Draft {
 }
 
 impl DraftState {
+    /// The permit keeps other nodes from the name, so the claim of its creation ends.
+    fn keep_permit(&mut self, permit: &QueuePermit) {
+        for QueuedClose { ticket, .. } in &self.queued {
+            ticket.keep(vec![permit.clone()]);
+            self.creation = None;
+        }
+    }
+
     pub(crate) fn is_queued(&self) -> bool {
         !self.queued.is_empty()
     }

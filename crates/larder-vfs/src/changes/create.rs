@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Creates files and directories.
+//! Creates files.
 
 use std::{
     fmt::Debug,
@@ -48,6 +48,7 @@ impl Vfs {
         if_exists: IfExists,
     ) -> Result<DraftHold> {
         let location = self.names.locate(name)?;
+        self.names.wait_for_name(&location.file).await?;
         let is_exclusive = if_exists == IfExists::Fail;
         let reserves = is_exclusive && self.names.needs_placeholder(&location.file);
         let is_random = is_temporary_name(&location.name, permissions);
@@ -65,11 +66,12 @@ impl Vfs {
         let claim = match if_exists {
             _ if reserves => ClaimState::Overwrite,
             IfExists::Replace => ClaimState::Overwrite,
+            IfExists::Open if self.is_unused_in_queued(&location) => ClaimState::OpenOrCreate,
             IfExists::Open => match self.versions.begin_writing(&location.file).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => ClaimState::OpenOrCreate,
                 opened => return opened,
             },
-            _ if is_random || self.names.writes_back(file).await => ClaimState::RandomName,
+            _ if is_random => ClaimState::RandomName,
             // The lock's previous holder may have taken the name since its lookup.
             _ if lock.is_some()
                 && Box::pin(self.resolver.resolve_stored(&location)).await.is_ok() =>
@@ -77,7 +79,9 @@ impl Vfs {
                 self.check_unused(&location).await?;
                 ClaimState::Exclusive
             }
-            _ if is_unpacking(&location.directory) => ClaimState::RandomName,
+            _ if self.names.writes_back(file).await || is_unpacking(&location.directory) => {
+                ClaimState::RandomName
+            }
             IfExists::Fail => {
                 self.namespace.check_absent(file).await?;
                 ClaimState::Exclusive
@@ -87,17 +91,9 @@ impl Vfs {
             lock = Box::pin(self.lock_new_file(&location, is_a_directory)).await?;
         }
         self.names.write_probe.check(&location.file).await?;
-        let stat = StatFields {
-            length: 0,
-            permissions: permissions & 0o777,
-            modified: self.context.now(),
-        };
-        let draft =
-            Draft::create(&location.drafts.staging, &current_grant(), location.file.clone(), stat)?;
+        let draft = self.new_draft(&location, permissions)?;
         draft.claim.set(claim);
         draft.hold_name(lock);
-        let owners = self.names.new_ownership(&location.directory, InodeKind::File, permissions);
-        draft.set_ownership(owners);
         if reserves {
             Box::pin(self.names.reserve_name(&draft)).await?;
         }
@@ -110,6 +106,21 @@ impl Vfs {
             self.set_length(&draft, 0).await?;
         }
         Ok(draft)
+    }
+
+    fn new_draft(&self, location: &EntryLocation<'_>, permissions: u16) -> Result<Draft> {
+        let EntryLocation { drafts, directory, file, .. } = location;
+        let modified = self.context.now();
+        let stat = StatFields { length: 0, permissions: permissions & 0o777, modified };
+        let draft = Draft::create(&drafts.staging, &current_grant(), file.clone(), stat)?;
+        draft.set_ownership(self.names.new_ownership(directory, InodeKind::File, permissions));
+        Ok(draft)
+    }
+
+    /// Returns whether a name is in a queued directory, and no other call has just taken it.
+    fn is_unused_in_queued(&self, location: &EntryLocation<'_>) -> bool {
+        location.drafts.get(&location.file).is_none()
+            && self.names.is_directory_queued(&location.directory)
     }
 
     /// Gives a new draft its name. Returns the draft of a concurrent call if that came first.
@@ -172,21 +183,6 @@ impl Vfs {
             .await
             .inspect_err(|_| self.versions.discard_draft(&draft))?;
         Ok(draft)
-    }
-
-    /// Creates a directory by writing an empty marker object, which keeps it in the store while it
-    /// is empty.
-    pub async fn make_directory(
-        &self,
-        request: Request,
-        name: &EntryName,
-        mode: u16,
-    ) -> Result<Entry> {
-        let _paths = self.names.lock_entry(Intent::Change, name).await;
-        let create = pin!(self.create_marker(name, mode));
-        let inode =
-            self.change_entry(request, (EntryAction::CreateDirectory, name), create).await?;
-        Ok(self.caches.new_entry(request, &inode))
     }
 
     /// Creates a regular file without opening it, and uploads it immediately.
@@ -264,42 +260,13 @@ impl Vfs {
         self.locks.serve_change(request, None, work).await
     }
 
-    async fn create_marker(&self, name: &EntryName, permissions: u16) -> Result<Inode> {
-        let location = self.names.locate(name)?;
-        let path = location.as_directory()?;
-        let _claim =
-            self.resolver.claim_entry(Change::CreateDirectory(&location.file), &location).await?;
-        if !self.context.is_repeat() && !Box::pin(self.is_likely_unused(&location)).await {
-            self.check_unused(&location).await?;
-        }
-        let is_repeat = self.context.begin_change();
-        let ownership =
-            self.names.new_ownership(&location.directory, InodeKind::Directory, permissions);
-        match self.names.directories.create(&path, permissions & 0o777, ownership).await {
-            Err(error) if is_repeat && error.kind() == ErrorKind::AlreadyExists => {}
-            put => put?,
-        }
-        self.names.directories.on_added(&location.directory);
-        self.resolver.bulk.record_directory(current_caller(), &path);
-        Ok(Inode::Directory(path.clone()))
-    }
-
-    /// Returns whether the cached lookup and the marker's precondition suffice for a new directory.
-    async fn is_likely_unused(&self, location: &EntryLocation<'_>) -> bool {
-        let bulk = &self.resolver.bulk;
-        let now = self.context.elapsed();
-        let is_unshared = bulk.is_unpacking(current_caller(), &location.directory, now)
-            || self.names.writes_back(&location.file).await;
-        let is_missing = |error: Error| error.kind() == ErrorKind::NotFound;
-        is_unshared && self.resolver.resolve_stored(location).await.is_err_and(is_missing)
-    }
-
     /// Checks with the store that the name is not in use. An emptied directory that has no marker
     /// yet counts as unused.
     /// Fails with `AlreadyExists` if the store has a file or directory with this name.
-    async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
+    pub(super) async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
         let first = |prefix: &Path| ListRequest { max: 1, now: true, ..first_two(prefix) };
         let filesystem = &self.namespace.filesystem;
+        self.names.wait_for_name(&location.file).await?;
         // Usually no key has this prefix, so one request is enough.
         let beginning = filesystem.list(&current_grant(), first(&location.file)).await?.page;
         let Some(entry) = beginning.entries.first() else { return Ok(()) };

@@ -12,6 +12,7 @@
 mod copied_links;
 mod create;
 mod links;
+mod make_directory;
 mod remove;
 mod setattr;
 mod writing;

@@ -1,22 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The calls that take a name away, synchronously if the store has it. Programs that have a
+//! The calls that take a name away, in the store or in the upload queue. Programs that have a
 //! removed file open can keep using it.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use larder_client::{
-    Caller,
+    Caller, UploadScope,
     directory::is_valid_name,
     message::StatRequest,
     move_lock::{MoveGuard, Rename},
     rights::{AccessRequest, Scope, action::DELETE},
 };
-use larder_core::{Error, ErrorKind, Path, Result, link::EntryOperation};
-use larder_staging::Draft;
+use larder_core::{Error, ErrorKind, Path, Result, Validator, link::EntryOperation};
+use larder_staging::{Draft, NameChange, is_marker};
 
 use crate::{
     coordinator::Change,
     directories::first_two,
+    inodes::Inode,
     names::{EntryAction, EntryLocation, EntryName},
     rename_locks::Intent,
     request::{Request, current_grant},
@@ -89,6 +90,7 @@ impl Vfs {
                 self.context.begin_change();
                 self.namespace.entry_operation(&location.file, EntryOperation::RemoveLink).await?;
             }
+            None if Box::pin(self.queue_file_removal(location)).await? => {}
             None => {
                 self.names.wait_for_queue(&location.file).await?;
                 self.names.remove_once(&location.file).await?;
@@ -97,6 +99,30 @@ impl Vfs {
         self.renames.detach_file(&location.file);
         self.names.directories.on_removed(&location.directory);
         Ok(())
+    }
+
+    /// Queues the removal of a stored file if write-back applies, and returns whether it did. A
+    /// marker must be gone before any later file arrives.
+    async fn queue_file_removal(&self, location: &EntryLocation<'_>) -> Result<bool> {
+        let EntryLocation { drafts, file, .. } = location;
+        if self.context.is_repeat() && drafts.staging.is_removal_queued(file) {
+            return Ok(true);
+        }
+        if self.handles.open_links.has_link_at(file) {
+            return Ok(false);
+        }
+        let Some(permit) = self.names.queue_permit(file).await else { return Ok(false) };
+        let found = self.resolver.resolve_stored(location).await.map(|it| it.inode);
+        let seen = match found {
+            Ok(Inode::File(_, status)) if !is_marker(file.key.as_str(), status.length) => {
+                Validator::of(&status)
+            }
+            _ => return Ok(false),
+        };
+        self.context.begin_change();
+        let change = NameChange::RemoveFile(seen);
+        drafts.staging.queue_name(&current_grant(), file, change, vec![permit]).await?;
+        Ok(true)
     }
 
     /// Lets only one node remove or move a stored file, since a DELETE of a missing key succeeds.
@@ -142,6 +168,7 @@ impl Vfs {
     async fn remove_if_empty(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.names.locate(name)?;
         let directory = location.as_directory()?;
+        self.names.recall(UploadScope::Level(&directory.mount, directory.key.as_str())).await?;
         if self.versions.has_unsaved_entries(&directory).await? {
             return Err(not_empty(&directory));
         }
@@ -151,23 +178,53 @@ impl Vfs {
         // Keeps `mkdir` out until the other nodes know, or they would detach the new directory.
         let _name = self.coordinator.claim(Change::Create(&location.file)).await?;
         let _entries = Box::pin(self.claim_entries(&directory)).await?;
-        self.check_empty_in_store(&directory).await?;
-        if !self.context.is_repeat() {
-            self.resolver.check_not_removed(&directory).await?;
+        if !Box::pin(self.queue_directory_removal(&location, &directory)).await? {
+            self.remove_marker(&directory).await?;
         }
-        // Remove even if no marker was listed: an empty local directory acts as its own marker.
-        let removed = self.names.remove_once(&directory).await;
-        if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
-            && self.namespace.links_in(&directory).await.is_ok_and(|links| links.is_empty())
-        {
-            tracing::warn!(%directory, "{HIDDEN_ENTRY}; `larder status` lists it");
-        }
-        removed?;
         self.names.detach_directory(&directory);
         self.names.directories.forget(&directory);
         self.names.directories.on_removed(&location.directory);
         self.coordinator.announce(Rename::removal(directory.clone())).await;
         Ok(())
+    }
+
+    /// Removes a directory in the upload queue if write-back applies, and returns whether it did.
+    async fn queue_directory_removal(
+        &self,
+        location: &EntryLocation<'_>,
+        directory: &Path,
+    ) -> Result<bool> {
+        let staging = &location.drafts.staging;
+        let is_done = self.context.is_repeat() && staging.is_removal_queued(directory);
+        if is_done || staging.cancel_directory(directory) {
+            return Ok(true);
+        }
+        let Some(permit) = self.names.queue_permit(&location.file).await else { return Ok(false) };
+        self.names.wait_for_name(directory).await?;
+        if !self.names.directories.is_empty_after_removals(directory).await? {
+            return Err(not_empty(directory));
+        }
+        if !self.context.begin_change() {
+            self.resolver.check_not_removed(directory).await?;
+        }
+        let change = NameChange::RemoveDirectory;
+        staging.queue_name(&current_grant(), directory, change, vec![permit]).await?;
+        Ok(true)
+    }
+
+    async fn remove_marker(&self, directory: &Path) -> Result<()> {
+        self.check_empty_in_store(directory).await?;
+        if !self.context.is_repeat() {
+            self.resolver.check_not_removed(directory).await?;
+        }
+        // Remove even if no marker was listed: an empty local directory acts as its own marker.
+        let removed = self.names.remove_once(directory).await;
+        if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
+            && self.namespace.links_in(directory).await.is_ok_and(|links| links.is_empty())
+        {
+            tracing::warn!(%directory, "{HIDDEN_ENTRY}; `larder status` lists it");
+        }
+        removed
     }
 
     /// Keeps other nodes from adding an entry to `directory`. Does not wait long for the changes in
@@ -182,6 +239,8 @@ impl Vfs {
     }
 
     async fn check_empty_in_store(&self, directory: &Path) -> Result<()> {
+        let queued = UploadScope::Prefix(&directory.mount, directory.key.as_str());
+        self.names.drafts_of(directory)?.staging.wait_for_names(queued).await?;
         let listed = self.namespace.filesystem.list(&current_grant(), first_two(directory)).await?;
         let Some(entry) = listed.page.entries.iter().find(|entry| entry.key != directory.key)
         else {

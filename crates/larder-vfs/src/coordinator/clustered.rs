@@ -9,7 +9,7 @@ use larder_client::{
     move_lock::{MoveGuard, Rename},
 };
 use larder_core::{ErrorKind, Path, Result, StoreKind};
-use larder_locks::{DraftExchange, StoreName};
+use larder_locks::{DraftExchange, QueueExchange, StoreName};
 
 use super::interface::Coordinator;
 use crate::{
@@ -24,6 +24,7 @@ use crate::{
 pub(crate) struct ClusteredCoordinator {
     pub(crate) namespace: Arc<Namespace>,
     pub(crate) draft_exchange: Option<Arc<DraftExchange>>,
+    pub(crate) queue_exchange: Option<Arc<QueueExchange>>,
 }
 
 #[async_trait]
@@ -67,6 +68,10 @@ impl Coordinator for ClusteredCoordinator {
 
     fn draft_exchange(&self) -> Option<&Arc<DraftExchange>> {
         self.draft_exchange.as_ref()
+    }
+
+    fn queue_exchange(&self) -> Option<&Arc<QueueExchange>> {
+        self.queue_exchange.as_ref()
     }
 
     /// Only an object's id and lineage tell which version a draft has become. The readers of an

@@ -9,7 +9,7 @@ use larder_client::{
     move_lock::{MoveGuard, Rename},
 };
 use larder_core::{Error, Path, Result};
-use larder_locks::{DraftExchange, StoreName};
+use larder_locks::{DraftExchange, QueueExchange, StoreName};
 
 /// Coordinates a mount with the other writers of its stores.
 #[async_trait]
@@ -26,6 +26,9 @@ pub(crate) trait Coordinator: Debug + Send + Sync {
 
     /// Returns the way to the drafts of other nodes, if there are other nodes.
     fn draft_exchange(&self) -> Option<&Arc<DraftExchange>>;
+
+    /// Returns the way to the upload queues of other nodes, if there are other nodes.
+    fn queue_exchange(&self) -> Option<&Arc<QueueExchange>>;
 
     /// Returns the name by which other nodes know `path`, if they show each other its drafts.
     fn shared_name(&self, path: &Path) -> Option<StoreName>;

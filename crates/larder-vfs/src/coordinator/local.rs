@@ -10,7 +10,7 @@ use larder_client::{
     move_lock::{MoveGuard, Rename},
 };
 use larder_core::{Path, Result};
-use larder_locks::{DraftExchange, StoreName};
+use larder_locks::{DraftExchange, QueueExchange, StoreName};
 
 use super::interface::Coordinator;
 
@@ -46,6 +46,10 @@ impl Coordinator for LocalCoordinator {
     }
 
     fn draft_exchange(&self) -> Option<&Arc<DraftExchange>> {
+        None
+    }
+
+    fn queue_exchange(&self) -> Option<&Arc<QueueExchange>> {
         None
     }
 

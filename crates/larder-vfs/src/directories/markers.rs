@@ -102,6 +102,10 @@ impl Directories {
             self.namespace.entry_operation(directory, EntryOperation::SetOwnership(change)).await?;
             return self.reload_native(directory).await;
         }
+        if self.amend_queued(directory, |marker| change.apply_to(marker)) {
+            return Ok(());
+        }
+        self.wait_for_queued(directory).await?;
         let (marker, _lock) = (Self::marker_of(directory)?, self.lock_marker(directory).await);
         let _turn = self.exclude_other_nodes(&marker).await?;
         let (local, time) = (self.local.get(directory), self.time(directory).0);
@@ -130,7 +134,9 @@ impl Directories {
 
     /// Records that an entry was added to `directory`.
     pub(crate) fn on_added(self: &Arc<Self>, directory: &Path) {
-        self.change(directory, self.now(), Saving::IfMarked);
+        if !self.touch_queued(directory, self.now()) {
+            self.change(directory, self.now(), Saving::IfMarked);
+        }
     }
 
     /// Records that an entry was removed from `directory`, which must not vanish if it was the
@@ -166,7 +172,9 @@ impl Directories {
         time: SystemTime,
     ) -> Result<()> {
         self.set_native_time(directory, time).await?;
-        self.change(directory, time, Saving::Always);
+        if !self.touch_queued(directory, time) {
+            self.change(directory, time, Saving::Always);
+        }
         Ok(())
     }
 
@@ -271,6 +279,7 @@ impl Directories {
     }
 
     async fn save(&self, directory: &Path) -> Result<()> {
+        self.wait_for_queued(directory).await?;
         let _lock = self.lock_marker(directory).await;
         let local = self.local.get(directory).filter(|it| it.saving != Saving::Impossible);
         let Some(local) = local else { return Ok(()) };
@@ -379,14 +388,18 @@ impl Directories {
         self.filesystem.copy(&grant, copy).await.map(|_| attributes)
     }
 
-    fn now(&self) -> SystemTime {
+    pub(super) fn now(&self) -> SystemTime {
         self.filesystem.clock().now().to_system_time()
     }
 }
 
 /// Without a `time`, the marker counts like a file of its directory, whose time then also shows the
 /// files that other clients add.
-fn new_marker(permissions: u16, time: Option<SystemTime>, ownership: Ownership) -> Attributes {
+pub(super) fn new_marker(
+    permissions: u16,
+    time: Option<SystemTime>,
+    ownership: Ownership,
+) -> Attributes {
     let mut attributes =
         Attributes { content_type: Some(DIRECTORY.to_owned()), ..Attributes::default() };
     PosixMetadata { permissions: Some(permissions), modified: time }.apply_to(&mut attributes);

@@ -7,6 +7,7 @@
 mod emptied;
 mod local_times;
 mod markers;
+mod queued;
 mod times;
 
 pub(crate) use markers::{CLOCK_SKEW_MAX, first_two};

@@ -33,6 +33,7 @@ use larder_core::{
     optional,
     path::SNAPSHOTS,
 };
+use larder_staging::Staging;
 use parking_lot::Mutex;
 use tokio::runtime;
 
@@ -64,6 +65,7 @@ pub(crate) struct Directories {
     pub(crate) namespace: Arc<Namespace>,
     pub(super) coordinator: Arc<dyn Coordinator>,
     pub(super) filesystem: Arc<Filesystem>,
+    pub(super) staging: Option<Arc<Staging>>,
     pub(super) runtime: runtime::Handle,
     pub(super) local: LocalTimes,
     pub(crate) emptied: EmptiedDirectories,
@@ -120,6 +122,7 @@ impl Directories {
     pub(crate) fn new(
         namespace: Arc<Namespace>,
         coordinator: Arc<dyn Coordinator>,
+        staging: Option<Arc<Staging>>,
         context: &MountContext,
         mounted: SystemTime,
     ) -> Self {
@@ -127,6 +130,7 @@ impl Directories {
             filesystem: Arc::clone(&namespace.filesystem),
             namespace,
             coordinator,
+            staging,
             runtime: context.runtime.clone(),
             local: LocalTimes::new(context.journal.clone()),
             emptied: EmptiedDirectories::new(context.journal.clone()),
@@ -183,12 +187,13 @@ impl Directories {
             set_spare(count);
             return false;
         }
+        let removed = self.removed_names(directory);
         let Some(page) = self.filesystem.leading_keys(directory, false).await else { return false };
-        let count = page.entries.len() + page.prefixes.len();
+        let mut names = names_in(directory, &page);
+        names.retain(|it| !removed.contains(*it));
         // List again after an eighth of them, since other nodes may be removing entries too.
-        set_spare(count / 8);
-        let first = page.first().map(|it| it.trim_end_matches('/'));
-        count == 1 && page.next.is_none() && first == Some(entry.key.as_str())
+        set_spare(names.len() / 8);
+        page.next.is_none() && names == [&entry.key.as_str()[directory.key.as_str().len()..]]
     }
 
     /// Returns whether the mode of `directory` decides about the access of other users.
@@ -247,6 +252,9 @@ impl Directories {
 
     /// Gets the time of `directory` from the store, and caches it.
     pub(crate) async fn refresh(&self, directory: &Path) {
+        if let Some(marker) = self.staging.as_ref().and_then(|it| it.queued_directory(directory)) {
+            return self.set_stored(directory, &marker);
+        }
         let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
         let source = self.time_source(directory);
         let (clock, cached) = (self.filesystem.clock(), self.update(directory, |it| it));
@@ -425,4 +433,12 @@ impl Directories {
 
 pub(super) fn latest_time(page: &ListPage) -> Option<SystemTime> {
     page.entries.iter().map(|it| it.status.modified.to_system_time()).max()
+}
+
+/// Returns the names on a page of the listing of `directory`. That of its marker is empty.
+pub(super) fn names_in<'a>(directory: &Path, page: &'a ListPage) -> Vec<&'a str> {
+    let files = page.entries.iter().map(|it| it.key.as_str());
+    let keys = files.chain(page.prefixes.iter().map(String::as_str));
+    let names = keys.filter_map(|it| it.strip_prefix(directory.key.as_str()));
+    names.map(|it| it.strip_suffix('/').unwrap_or(it)).collect()
 }

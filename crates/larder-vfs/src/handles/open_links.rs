@@ -96,6 +96,11 @@ impl OpenLinks {
         if moves_link { Some(self.renames.write().await) } else { None }
     }
 
+    /// Returns whether a save of an open file may still write to `path`.
+    pub(crate) fn has_link_at(&self, path: &Path) -> bool {
+        self.by_draft.lock().values().flat_map(|(links, _)| links).any(|it| it.path == *path)
+    }
+
     /// Follows the rename of a file or directory. Neither path ends with a slash.
     pub(crate) fn rename(&self, from: &Path, to: &Path) {
         for (draft, (links, slot)) in self.by_draft.lock().iter_mut() {

@@ -1,7 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The inodes, drafts and directories of a mount, and the paths that they have. No I/O.
 
-use std::{collections::BTreeSet, ffi::OsString, fmt::Debug, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    ffi::OsString,
+    fmt::Debug,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use larder_client::{Node, directory};
 use larder_core::{Error, FileStatus, Path, Result, Version};
@@ -40,6 +46,8 @@ pub(crate) struct Names {
     pub(crate) write_probe: Arc<WriteProbe>,
     pub(crate) content_types: RecentContentTypes,
     pub(crate) write_back: Option<Arc<dyn WriteBackPolicy>>,
+    /// Complete once the other front ends know of this mount's upload queues.
+    pub(super) queues_shown: Once,
     /// The mount that holds the trash, if configured.
     trash: Option<String>,
 }
@@ -81,9 +89,11 @@ impl Names {
             gid: rustix::process::getegid().as_raw(),
             is_writable: parts.is_writable.into(),
         };
+        let drafts = parts.drafts()?;
         let directories = Directories::new(
             Arc::clone(namespace),
             Arc::clone(coordinator),
+            drafts.as_ref().map(|it| Arc::clone(&it.staging)),
             context,
             defaults.mounted,
         );
@@ -93,12 +103,13 @@ impl Names {
             coordinator: Arc::clone(coordinator),
             inodes: Arc::new(inodes),
             defaults,
-            drafts: parts.drafts()?,
+            drafts,
             directories: Arc::new(directories),
             rename_locks: Arc::default(),
             write_probe: WriteProbe::new(Arc::clone(filesystem)),
             content_types: RecentContentTypes::default(),
             write_back: parts.write_back.clone(),
+            queues_shown: Once::new(),
             trash: parts.trash.clone(),
         }))
     }
@@ -198,24 +209,33 @@ impl Names {
         drafts.filter(|_| self.namespace.is_writable(path)).ok_or_else(read_only)
     }
 
-    /// Returns the entries of `directory` that the store may not list: drafts and emptied
-    /// directories.
+    /// Returns the entries of `directory` that the store may not list: drafts, and new and
+    /// emptied directories.
     pub(crate) fn extra_entries(&self, directory: &Path) -> Vec<(String, Inode)> {
         let Some(drafts) = self.drafts.as_ref().filter(|_| self.namespace.is_writable(directory))
         else {
             return Vec::new();
         };
         let start = directory.key.as_str().len();
-        let files = drafts.below(directory).into_iter().filter_map(|(path, draft)| {
-            let name = &path.key.as_str()[start..];
-            (!name.contains('/')).then(|| (name.to_owned(), Inode::Draft(draft)))
-        });
-        let names: BTreeSet<String> = self.directories.emptied.child_names(directory);
+        let mut files = Vec::new();
+        let mut names: BTreeSet<String> = self.directories.emptied.child_names(directory);
+        for (path, draft) in drafts.below(directory) {
+            let rest = &path.key.as_str()[start..];
+            match rest.split_once('/') {
+                None => files.push((rest.to_owned(), Inode::Draft(draft))),
+                // The store may have no other key in that directory.
+                Some((name, _)) if draft.stored().is_none() => _ = names.insert(name.to_owned()),
+                Some(_) => {}
+            }
+        }
         let directories = names.into_iter().filter_map(|name| {
             let path = directory::child(directory, &name, &Node::Directory).ok()?;
             Some((name, Inode::Directory(path)))
         });
-        files.chain(directories).collect()
+        let queued = drafts.staging.queued_directories_in(directory).into_iter().map(|path| {
+            (path.key.as_str()[start..].trim_end_matches('/').to_owned(), Inode::Directory(path))
+        });
+        files.into_iter().chain(directories).chain(queued).collect()
     }
 
     /// Sets the change time (ctime) of an inode to now.

@@ -1,20 +1,80 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides at which names a close may return before the store has the file.
+//! Decides which changes may return before the store has them, and waits for those that have.
 
-use larder_core::{Path, Result};
-use larder_staging::{Draft, is_table_commit};
+use std::sync::Arc;
+
+use larder_client::{QueuePermit, QueuedUploads, UploadScope, directory_part};
+use larder_core::{Fence, Path, Result};
+use larder_staging::{Draft, is_marker, is_table_commit};
 use tokio::sync::MutexGuard;
 
 use super::tree::Names;
+use crate::inodes::parent_directory;
 
 impl Names {
-    /// Returns whether the upload of `file` is queued instead of being awaited.
+    /// Returns whether write-back is chosen for `file`, and suits it. What is written under a
+    /// cluster's lock must reach the store under its fence.
     pub(crate) async fn writes_back(&self, file: &Path) -> bool {
         let Some(policy) = &self.write_back else { return false };
-        self.coordinator.may_delay_saves()
-            && !is_table_commit(file.key.as_str())
+        !is_table_commit(file.key.as_str())
             && !self.needs_placeholder(file)
+            && Fence::current().is_none()
             && policy.covers(file).await
+    }
+
+    /// Returns the right to queue a change of `path`, whose name the caller has claimed.
+    pub(crate) async fn queue_permit(&self, path: &Path) -> Option<QueuePermit> {
+        if !self.writes_back(path).await {
+            return None;
+        }
+        self.permit_in(&parent_directory(path)?).await
+    }
+
+    /// Returns the right to queue changes in `directory`, unless another node uses it.
+    pub(crate) async fn permit_in(&self, directory: &Path) -> Option<QueuePermit> {
+        self.show_queues();
+        let is_shared = self.namespace.filesystem.mount(&directory.mount).ok()?.is_shared;
+        match self.coordinator.queue_exchange().filter(|_| is_shared) {
+            Some(exchange) => Box::pin(exchange.permit(&self.uri_of(directory))).await,
+            None => Some(QueuePermit::default()),
+        }
+    }
+
+    /// Has the other front ends and mounts of this node wait for this mount's queues.
+    pub(crate) fn show_queues(&self) {
+        let Some(drafts) = &self.drafts else { return };
+        self.queues_shown
+            .call_once(|| self.namespace.filesystem.add_queues(&(Arc::clone(drafts) as _)));
+    }
+
+    /// Waits until the store has the changes in `scope` that other mounts have queued.
+    pub(crate) async fn recall(&self, scope: UploadScope<'_>) -> Result<()> {
+        let own = self.drafts.as_deref().map(|it| it as &dyn QueuedUploads);
+        self.namespace.filesystem.recall(own, scope).await
+    }
+
+    /// Like [`Self::recall`], for all that is below `directory`.
+    pub(crate) async fn recall_below(&self, directory: &Path) -> Result<()> {
+        self.recall(UploadScope::Prefix(&directory.mount, directory.key.as_str())).await
+    }
+
+    /// If `file` is a marker, waits for what other mounts have queued in and below its directory.
+    pub(crate) async fn recall_for_marker(&self, file: &Path, length: u64) -> Result<()> {
+        let key = file.key.as_str();
+        if !is_marker(key, length) {
+            return Ok(());
+        }
+        self.recall(UploadScope::Prefix(&file.mount, directory_part(key))).await
+    }
+
+    /// Waits for the queued removal or creation of a name that is about to be used.
+    pub(crate) async fn wait_for_name(&self, path: &Path) -> Result<()> {
+        self.drafts_of(path)?.staging.wait_for_names(UploadScope::Name(path)).await
+    }
+
+    /// Returns whether the marker of `directory` is queued, so that the store has nothing in it.
+    pub(crate) fn is_directory_queued(&self, directory: &Path) -> bool {
+        self.drafts.as_ref().is_some_and(|it| it.staging.is_directory_queued(directory))
     }
 
     /// Waits for the uploads that are queued on the mount of `path`. A change that may remove data

@@ -36,6 +36,8 @@ impl Renames {
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
         let _changes = self.names.rename_locks.exclude(&rename, Intent::Change).await;
         self.names.wait_for_queue(from).await?;
+        self.names.recall_below(from).await?;
+        self.names.recall_below(to).await?;
         self.names.directories.save_below(to).await?;
         self.names.directories.save_below(from).await?;
         // The rename publishes the files, so it reports an upload that has failed.

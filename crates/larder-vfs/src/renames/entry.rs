@@ -3,7 +3,7 @@
 
 use std::{pin::pin, sync::Arc};
 
-use larder_client::{Grant, write::Precondition};
+use larder_client::{Grant, has_marker_name, write::Precondition};
 use larder_core::{Error, ErrorKind, Path, Result, StoreKind};
 use larder_staging::name_conflict;
 
@@ -107,7 +107,7 @@ impl Renames {
             return Ok(());
         }
         check_not_nested(&from.file, &to.file)?;
-        self.versions.recall_for_rename(&from.file, &to.file).await?;
+        self.recall(&from.file, &to.file).await?;
         if only_if.is_some() && to.drafts.get(&to.file).is_some() {
             return Err(name_conflict(&to.file));
         }
@@ -159,6 +159,15 @@ impl Renames {
             self.announce((source, target), Some(&[])).await;
         }
         self.on_renamed(number, &from, &to);
+        Ok(())
+    }
+
+    /// Has other mounts save both files, and those that a marker at `to` would stand for.
+    async fn recall(&self, from: &Path, to: &Path) -> Result<()> {
+        self.versions.recall_for_rename(from, to).await?;
+        if has_marker_name(to.key.as_str()) {
+            self.names.recall_for_marker(to, 0).await?;
+        }
         Ok(())
     }
 

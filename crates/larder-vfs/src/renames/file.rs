@@ -117,15 +117,21 @@ impl Renames {
         renamer: ProcessTask,
     ) -> Result<()> {
         draft.detect_mapped_writes().await?;
-        let writes_back = self.names.writes_back(&to.file).await;
-        let is_local = || writes_back && is_local_rename(draft, to);
+        let permit = self.names.queue_permit(&to.file).await;
+        let is_local = || permit.is_some() && is_local_rename(draft, to);
         let _lock = self.names.lock_in_order(draft, is_local).await?;
         if draft.is_abandoned() {
             return Err(abandoned());
         }
         if is_local() {
-            return Box::pin(self.rename_locally(draft, (from, to), only_if)).await;
+            Box::pin(self.rename_locally(draft, (from, to), only_if)).await?;
+            match permit.filter(|_| draft.is_queued()) {
+                Some(permit) => draft.keep_permit(&permit),
+                None => self.saves.reclaim_name(draft).await,
+            }
+            return Ok(());
         }
+        drop(permit);
         self.rename_in_store(draft, (from, to), only_if, renamer).await
     }
 
@@ -254,7 +260,7 @@ impl Renames {
         if !self.namespace.is_object_store(&location.file) {
             return None;
         }
-        self.namespace.resolve_nofollow(&location.directory, &location.name).await.ok()?;
+        self.resolver.resolve_stored(location).await.ok()?;
         let request = StatRequest::with_user_metadata(location.file.clone());
         let found = self.namespace.filesystem.stat(&current_grant(), request).await.ok()?;
         found.status.attributes.map(|it| *it)

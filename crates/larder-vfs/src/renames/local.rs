@@ -54,7 +54,7 @@ impl Renames {
 
     /// Asks the store only if the cached lookup finds a file.
     async fn stored_version_at(&self, at: &EntryLocation<'_>) -> Result<Option<Version>> {
-        if optional(self.namespace.resolve_nofollow(&at.directory, &at.name).await)?.is_none() {
+        if optional(self.resolver.resolve_stored(at).await)?.is_none() {
             return Ok(None);
         }
         Ok(optional(self.namespace.revalidated_status(&at.file).await)?.map(|it| it.version))

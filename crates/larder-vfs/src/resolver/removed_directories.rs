@@ -46,6 +46,10 @@ impl Resolver {
         at: &EntryLocation<'_>,
         refusal: fn(&Path) -> Error,
     ) -> Result<Option<MoveGuard>> {
+        self.names.wait_for_name(&at.file).await?;
+        if self.names.is_directory_queued(&at.directory) {
+            return self.claim_entry(change, at).await;
+        }
         let claim = self.names.coordinator.claim_visible(change, &at.file, refusal).await?;
         Box::pin(self.check_directory(at.parent)).await?;
         Ok(claim)

@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
-use larder_client::LookupGrant;
+use larder_client::{LookupGrant, UploadScope};
 use larder_core::{Error, ErrorKind, MountName, Result};
 use larder_staging::Draft;
 
@@ -11,7 +11,7 @@ use super::bulk::BulkChanges;
 use crate::{
     context::MountContext,
     foundation::Foundation,
-    inodes::{Inode, ROOT},
+    inodes::{Inode, ROOT, child_path},
     kernel_caches::{KernelCaches, SystemCall},
     names::{EntryLocation, EntryName, Names},
     request::{current_caller, current_grant, with_grant},
@@ -65,6 +65,12 @@ impl Resolver {
         // Keys are UTF-8, so any other name cannot exist.
         let name = name.name.to_str();
         let name = name.ok_or_else(|| Error::not_found("the name is not valid UTF-8"))?;
+        if let Inode::Directory(directory) = &*parent
+            && self.namespace.filesystem.has_queues()
+            && let Ok(path) = child_path(directory, name)
+        {
+            Box::pin(self.names.recall(UploadScope::Name(&path))).await?;
+        }
         match &*parent {
             Inode::Directory(directory) if self.namespace.shows_posix(directory) => {
                 let named = Box::pin(self.namespace.resolve_nofollow(directory, name)).await?;
@@ -113,6 +119,7 @@ impl Resolver {
         name: &EntryName,
     ) -> Result<ResolvedEntry> {
         let location = self.names.locate(name)?;
+        self.names.recall(UploadScope::Name(&location.file)).await?;
         if let Some(draft) = self.versions.current_draft(location.drafts, &location.file).await {
             return Ok(draft_entry(&draft));
         }
@@ -151,6 +158,9 @@ impl Resolver {
         &self,
         location: &EntryLocation<'_>,
     ) -> Result<ResolvedEntry> {
+        if let Some(resolved) = resolve_queued(location) {
+            return resolved;
+        }
         let resolved = self.namespace.resolve_nofollow(&location.directory, &location.name).await;
         if resolved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             let directory = location.as_directory()?;
@@ -161,6 +171,22 @@ impl Resolver {
         }
         resolved
     }
+}
+
+/// Resolves a name by the queued changes, if they decide it.
+fn resolve_queued(location: &EntryLocation<'_>) -> Option<Result<ResolvedEntry>> {
+    let EntryLocation { drafts, directory: parent, file, .. } = location;
+    if !drafts.has_used_queues() {
+        return None;
+    }
+    let directory = location.as_directory().ok()?;
+    if drafts.staging.is_directory_queued(&directory) {
+        return Some(Ok(ResolvedEntry { inode: Inode::Directory(directory), ttl: Duration::ZERO }));
+    }
+    let is_missing = drafts.staging.is_directory_queued(parent)
+        || drafts.staging.is_removal_queued(file)
+        || drafts.staging.is_removal_queued(&directory);
+    is_missing.then(|| Err(Error::not_found(format!("{file} does not exist"))))
 }
 
 fn draft_entry(draft: &Arc<Draft>) -> ResolvedEntry {

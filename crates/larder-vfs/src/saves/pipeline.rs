@@ -60,7 +60,7 @@ impl SavePipeline {
         if matches!(reason, SaveReason::Background) && draft.is_queued() {
             return Box::pin(self.save_in_turn(draft)).await;
         }
-        draft.wait_for_earlier_uploads().await?;
+        draft.wait_for_earlier_uploads(self.recall_for_marker(draft)).await?;
         if let SaveReason::Flush(handle) = reason
             && take(&mut *handle.has_emptied.lock())
             && handle.last_writer().is_some()

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Caller, message::StatRequest};
+use larder_client::{Caller, UploadScope, message::StatRequest};
 use larder_core::{Error, ErrorKind, Path, Result};
 use larder_staging::{DataSource, Draft, SaveTrigger};
 
@@ -35,6 +35,7 @@ impl SavePipeline {
         };
         let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());
         let (modified, was_exclusive) = (draft.stat().modified, draft.claim.is_exclusive());
+        let has_permit = draft.has_fresh_permit();
         let saved = match self.check_not_hidden(draft, trigger).await {
             Ok(()) => draft.save(&current_grant(), trigger).await,
             hidden => hidden,
@@ -87,7 +88,7 @@ impl SavePipeline {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 self.handle_name_conflict(draft, (trigger, was_exclusive), error)
             }
-            Ok(()) if is_new_version && self.namespace.is_object_store(&path) => {
+            Ok(()) if is_new_version && !has_permit && self.namespace.is_object_store(&path) => {
                 Box::pin(self.check_hides_nothing(&path, began)).await
             }
             saved => saved,
@@ -125,8 +126,12 @@ impl SavePipeline {
     /// No lock prevents that after a removal, or while this node is cut off.
     async fn check_not_hidden(&self, draft: &Arc<Draft>, trigger: SaveTrigger) -> Result<()> {
         let path = draft.path();
-        if !draft.has_unsaved_data() {
+        if !draft.has_unsaved_data() || draft.has_fresh_permit() {
             return Ok(());
+        }
+        // The marker of a new directory may be given up, because a file has taken its name.
+        if let Some(drafts) = &self.names.drafts {
+            drafts.staging.wait_for_names(UploadScope::Parents(&path)).await?;
         }
         draft.mark_complete(trigger).await;
         match self.context.clock().timeout(STORE_WAIT_MAX, self.coordinator.is_hidden(&path)).await

@@ -2,7 +2,8 @@
 //! Queues a closed draft instead of saving it, and saves it when its turn has come.
 //!
 //! That save does not lock the draft's path, because calls wait for it under such locks. Instead a
-//! draft is queued only under that lock, and the rename of a directory waits for the queue.
+//! draft is queued only under that lock, and the rename of a directory waits for the queue. It
+//! takes no claim either: the permit of its directory keeps the other nodes out.
 
 use std::sync::Arc;
 
@@ -22,13 +23,35 @@ impl SavePipeline {
         let is_queued = self.names.writes_back(&draft.path()).await
             && self.handles.open_links.get(draft.id).is_empty()
             && !draft.is_revoked()
-            && self.names.at_fixed_path(draft, async { draft.enqueue() }).await;
+            && self.recall_for_marker(draft).await.is_ok()
+            && self.names.at_fixed_path(draft, self.enqueue_under_claim(draft)).await;
         if is_queued {
             *handle.has_emptied.lock() = false;
             self.spawn_queued_save(Arc::clone(draft));
             draft.wait_if_queue_is_full().await?;
         }
         Ok(is_queued)
+    }
+
+    /// If the draft is a marker, waits for what other mounts have queued in its directory.
+    pub(super) async fn recall_for_marker(&self, draft: &Draft) -> Result<()> {
+        if !(self.namespace.filesystem.has_queues() && draft.has_unsaved_data()) {
+            return Ok(());
+        }
+        Box::pin(self.names.recall_for_marker(&draft.path(), draft.stat().length)).await
+    }
+
+    /// The claim brings the draft up to date, and the permit keeps it so until its upload.
+    async fn enqueue_under_claim(&self, draft: &Arc<Draft>) -> bool {
+        let _claim = match draft.is_queued() {
+            true => None,
+            false => self.claim_upload(draft, SaveTrigger::Background).await,
+        };
+        // The program must learn of a conflict that is known already.
+        if draft.expects_conflict() {
+            return false;
+        }
+        self.names.queue_permit(&draft.path()).await.is_some_and(|permit| draft.enqueue(permit))
     }
 
     /// Syncs a file that is open only for reading, as `sync FILE` does. Fails if its queued upload
@@ -55,7 +78,6 @@ impl SavePipeline {
     /// Waits for the turn of a queued draft, and uploads it.
     pub(super) async fn save_in_turn(&self, draft: &Arc<Draft>) -> Result<()> {
         let Some(turn) = draft.wait_for_turn().await else { return Ok(()) };
-        let _claim = Box::pin(self.claim_upload(draft, SaveTrigger::Background)).await;
         let uploaded = Box::pin(self.upload(draft, SaveTrigger::Background)).await;
         let uploaded = uploaded.or_else(|error| discard_rejected_metadata(draft, error));
         turn.finish(draft.path(), &uploaded);

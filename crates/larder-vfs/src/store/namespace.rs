@@ -87,6 +87,12 @@ impl Namespace {
         matches!(self.filesystem.kind(&path.mount), StoreKind::Objects | StoreKind::Snapshot)
     }
 
+    /// Returns the paths that a URI without an endpoint has on the mounts.
+    pub(crate) fn paths_with_uri(&self, uri: &str) -> Vec<Path> {
+        let mounts = self.filesystem.mounts();
+        mounts.iter().filter_map(|it| Some(Path::new(it.name.clone(), it.key_of(uri)?))).collect()
+    }
+
     /// Looks up `name` in `parent`.
     pub(crate) async fn resolve(&self, parent: &Inode, name: &str) -> Result<ResolvedEntry> {
         match parent {

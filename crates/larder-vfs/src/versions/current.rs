@@ -155,7 +155,9 @@ impl Versions {
 
     /// Returns whether `directory` has entries, on any node, that the store may not list yet.
     pub(crate) async fn has_unsaved_entries(&self, directory: &Path) -> Result<bool> {
-        Ok(self.has_drafts_below(self.names.drafts_of(directory)?, directory).await
+        let drafts = self.names.drafts_of(directory)?;
+        Ok(self.has_drafts_below(drafts, directory).await
+            || !drafts.staging.queued_directories_in(directory).is_empty()
             || !self.names.directories.emptied.child_names(directory).is_empty()
             || !Box::pin(self.peer_entries_in(directory)).await.is_empty())
     }
@@ -173,6 +175,7 @@ impl Versions {
     /// Returns whether `directory` exists on this mount even if the store lists nothing in it.
     pub(crate) async fn has_local_entries(&self, directory: &Path) -> Result<bool> {
         Ok(self.names.directories.emptied.contains_at_or_below(directory)
+            || self.names.is_directory_queued(directory)
             || self.has_drafts_below(self.names.drafts_of(directory)?, directory).await)
     }
 

@@ -112,6 +112,7 @@ fn merge(stated: &Rule, parent: &Rule) -> Rule {
         freshness: freshness_source.freshness,
         freshness_since: freshness_source.freshness_since,
         stale_if_error: stated.stale_if_error.or(parent.stale_if_error),
+        write_back: stated.write_back.or(parent.write_back),
         ..stated.clone()
     }
 }

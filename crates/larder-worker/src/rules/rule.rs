@@ -149,6 +149,8 @@ pub struct Rule {
     pub freshness_since: Option<UnixMillis>,
     /// How much longer metadata may be used while the store is unreachable.
     pub stale_if_error: Option<Duration>,
+    /// Whether FUSE mounts queue their changes. Unless it is set, their configuration decides.
+    pub write_back: Option<bool>,
     /// If not set, the other settings have their defaults, and no share applies.
     pub inherits: bool,
     /// Whether the limits are for the whole cluster. A node then applies its fraction of them.
@@ -171,6 +173,7 @@ impl Rule {
             freshness: None,
             freshness_since: None,
             stale_if_error: None,
+            write_back: None,
             inherits: true,
             is_cluster_wide: false,
         }
@@ -198,6 +201,7 @@ impl Rule {
             freshness,
             freshness_since,
             stale_if_error: stated.stale_if_error_s.map(Duration::from_secs),
+            write_back: stated.write_back,
             inherits,
             is_cluster_wide: true,
             ..Self::new(stated.path.parse()?)
@@ -217,6 +221,7 @@ impl Rule {
             quota_files: self.quota_files,
             freshness: self.freshness,
             stale_if_error_s: self.stale_if_error.map(|it| it.as_secs()),
+            write_back: self.write_back,
             inherits: self.inherits,
             names_priority: self.priority.is_some(),
             freshness_since: self.freshness_since,

@@ -61,6 +61,11 @@ impl RuleEngine {
         if rule.is_cached() { rule.prefetch } else { Some(false) }
     }
 
+    /// Returns whether the changes of `path` are queued, if a rule says so.
+    pub(crate) fn write_back_setting(&self, path: &Path) -> Option<bool> {
+        self.current().find(path)?.rule.write_back
+    }
+
     /// Returns how new pages of `path` are cached, considering path rules and key quotas.
     pub(crate) fn cache_decision(&self, path: &Path) -> CacheDecision {
         self.current().cache_decision(path, self.share_of(path).as_deref())

@@ -320,6 +320,11 @@ impl Worker {
         self.mounts.aliases(path)
     }
 
+    /// Returns whether FUSE mounts queue the changes of `path`, if a rule says so.
+    pub fn write_back_setting(&self, path: &Path) -> Option<bool> {
+        self.rules.write_back_setting(path)
+    }
+
     /// Creates the components, each from the resources and from components created before it.
     fn assemble(resources: Resources, initial_rules: &Arc<RuleSet>) -> Self {
         let listing = ListingState::new();

@@ -89,6 +89,7 @@ pub(super) async fn rules(state: &Path, change: Option<RulesCommand>, format: Fo
                 priority: serde_json::from_value(it.priority.into()).unwrap_or_default(),
                 freshness: it.metadata.freshness.map(|it| it.0),
                 stale_if_error_s: it.metadata.stale_if_error.map(|it| it.0.as_secs()),
+                write_back: (it.write_back || it.no_write_back).then_some(it.write_back),
                 inherits: !it.no_inherit,
                 ttl_s: it.ttl.map(|it| it.0.as_secs()),
                 ..RuleReport::default()

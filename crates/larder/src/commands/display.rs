@@ -129,8 +129,9 @@ pub(super) fn rules(reports: &[RuleReport], cached: &str) -> Table {
 /// Formats a rule's settings, such as `pin 10 GiB, priority high, ttl 7d 0h, quota 20 GiB, quota 5
 /// files`.
 pub(super) fn rule_settings(rule: &RuleReport) -> String {
+    let write_back = rule.write_back.map(|it| if it { "write-back" } else { "no write-back" });
     if !rule.cache {
-        return "never cached".to_owned();
+        return Vec::from_iter(["never cached"].into_iter().chain(write_back)).join(", ");
     }
     let size = |name: &str, bytes: Option<u64>| bytes.map(|b| format!("{name} {}", ByteSize(b)));
     let parts = [
@@ -142,6 +143,7 @@ pub(super) fn rule_settings(rule: &RuleReport) -> String {
         rule.freshness.map(|it| format!("freshness {}", freshness(it))),
         rule.stale_if_error_s
             .map(|it| format!("stale if error {}", duration(Duration::from_secs(it)))),
+        write_back.map(str::to_owned),
         (!rule.inherits && rule.is_cluster_wide && rule.path.starts_with('/'))
             .then(|| "inherits nothing".to_owned()),
     ];

@@ -64,7 +64,7 @@ pub(super) struct FrontEnds {
     keeps_mount: bool,
     running: JoinSet<&'static str>,
     pub(super) fuse: Option<KeptMount>,
-    write_back: Option<Arc<WriteBack>>,
+    write_back: Arc<WriteBack>,
     readiness: Readiness,
     stopping: CancellationToken,
     /// Cancelled when `larder restart` has passed its checks.
@@ -105,7 +105,7 @@ impl FrontEnds {
         let waiting = Arc::new(StagingBacklog::new(state.path(STAGING), state.path(UPLOADS)));
         let keeps_mount = takeover.keeps_mount;
         let write_back = WriteBack::new(config, &components)?;
-        let settings = fuse_settings(config, state, &components, write_back.clone());
+        let settings = fuse_settings(config, state, &components, Arc::clone(&write_back));
         let fuse =
             mount_fuse(config, settings, &components, Arc::clone(&waiting), takeover).await?;
         let control = control.with_volumes(volumes(config, &components, fuse.as_ref())?);
@@ -189,7 +189,7 @@ impl FrontEnds {
     /// Stops queuing uploads, and waits for those that are queued. That has no time limit, but
     /// ends when an upload fails.
     pub(super) async fn end_write_back(&self, filesystem: &Filesystem) -> CliResult {
-        self.write_back.iter().for_each(|it| it.stop());
+        self.write_back.stop();
         filesystem.flush_all().await.map_err(|error| {
             CliError::failed(format!("not all files have reached the store: {error}"))
         })
@@ -376,7 +376,7 @@ fn fuse_settings(
     config: &Config,
     state: &StateDirectory,
     components: &ServerComponents,
-    write_back: Option<Arc<WriteBack>>,
+    write_back: Arc<WriteBack>,
 ) -> larder_fuse::Settings {
     let configured = config.mount.iter().map(|it| it.writable);
     let writable: Vec<_> =
@@ -394,7 +394,7 @@ fn fuse_settings(
         keep_free_percent: config.general.keep_free_percent.unwrap_or(0),
         starts_read_only,
         locks: Arc::clone(&components.locks),
-        write_back: write_back.map(|it| it as _),
+        write_back: Some(write_back),
         ..Default::default()
     }
 }

@@ -5,11 +5,12 @@
 use std::{
     path::PathBuf,
     sync::{Arc, OnceLock, Weak},
+    time::Duration,
 };
 
 use larder_async_trait::async_trait;
 use larder_client::{
-    MountRecord,
+    MountRecord, UploadScope,
     rights::key_store::{CacheQuotas, PurgeResult, PurgeTarget},
 };
 use larder_core::{Error, Key, MountName, Path, Result, unblock};
@@ -20,6 +21,9 @@ use larder_staging::StagingBacklog;
 use larder_worker::{Rule, Worker};
 
 use crate::state::{STAGING, UPLOAD_JOURNAL, UPLOADS};
+
+/// How long a purge waits for the uploads that write-back has queued.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The components that store file data or file names on this node.
 #[derive(Debug)]
@@ -108,6 +112,9 @@ impl PurgeTarget for PurgeTargets {
         let scope = PurgeScope { aliases: worker.aliases(path), mounts: filesystem.mounts() };
         let mut purged = PurgeResult::default();
         for alias in &scope.aliases {
+            // A file that is still queued afterwards is reported.
+            let queued = UploadScope::Prefix(&alias.mount, alias.key.as_str());
+            filesystem.clock().timeout(QUEUE_WAIT_MAX, filesystem.recall(None, queued)).await;
             filesystem.cancel_prefetches(alias).await;
             let freed = worker.purge(alias.clone()).await?;
             purged.files += freed.files;

@@ -24,6 +24,7 @@ pub(crate) fn from_config(config: &Config) -> Vec<Rule> {
         freshness: rule.freshness.map(|it| it.0),
         freshness_since: None,
         stale_if_error: rule.stale_if_error.map(|it| it.0),
+        write_back: None,
         inherits: rule.inherit != Some(false),
     });
     rules.collect()

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The directories for which write-back is configured, and whether their stores allow it.
+//! Where the configuration or a rule chooses write-back, and whether the stores allow it.
 
 use std::{
     collections::HashSet,
@@ -41,11 +41,6 @@ pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
         if config.fuse.mountpoint.is_none() {
             return Err(invalid("it applies only to the FUSE mount; add --fuse DIR"));
         }
-        if config.cluster.listen.is_some() || config.cluster.join.is_some() {
-            return Err(invalid(
-                "other nodes would not see the queued files; use it on a node without a cluster",
-            ));
-        }
         if mount.is_some_and(|it| !it.writable) {
             return Err(invalid(&format!("the mount is read-only; add --writable {}", path.mount)));
         }
@@ -55,21 +50,18 @@ pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
 }
 
 impl WriteBack {
-    /// Returns `None` if write-back is not configured.
-    pub(super) fn new(config: &Config, components: &ServerComponents) -> Result<Option<Arc<Self>>> {
+    pub(super) fn new(config: &Config, components: &ServerComponents) -> Result<Arc<Self>> {
         let ServerComponents { worker, filesystem, .. } = components;
         let directories = directories(config)?;
         for path in directories.iter().filter(|it| !filesystem.is_writable(&it.mount)) {
             tracing::warn!(%path, "write-back has no effect until a writable mount has this name");
         }
-        Ok((!directories.is_empty()).then(|| {
-            Arc::new(Self {
-                directories,
-                worker: Arc::clone(worker),
-                filesystem: Arc::clone(filesystem),
-                reported: Mutex::default(),
-                is_stopped: false.into(),
-            })
+        Ok(Arc::new(Self {
+            directories,
+            worker: Arc::clone(worker),
+            filesystem: Arc::clone(filesystem),
+            reported: Mutex::default(),
+            is_stopped: false.into(),
         }))
     }
 
@@ -90,7 +82,8 @@ impl WriteBack {
 #[async_trait]
 impl WriteBackPolicy for WriteBack {
     async fn covers(&self, file: &Path) -> bool {
-        let is_chosen = self.directories.iter().any(|it| it.covers(file));
+        let is_configured = || self.directories.iter().any(|it| it.covers(file));
+        let is_chosen = self.worker.write_back_setting(file).unwrap_or_else(is_configured);
         if !is_chosen || self.is_stopped.load(Ordering::SeqCst) {
             return false;
         }

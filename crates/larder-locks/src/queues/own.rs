@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The directories in which this node queues changes. No I/O; the caller supplies the time.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use larder_client::QueuePermit;
+
+use super::messages::SUSPENSION;
+use crate::names::PinnedDelegation;
+
+/// How long a directory in which nothing is queued stays open.
+const UNUSED_MAX: Duration = Duration::from_secs(2);
+/// The size of the URIs that are announced together. They must fit in one message.
+const ANNOUNCED_BYTES_MAX: usize = 256 << 10;
+
+/// By their URIs.
+#[derive(Debug, Default)]
+pub(super) struct OwnDirectories(BTreeMap<String, OwnDirectory>);
+
+#[derive(Debug, Default)]
+struct OwnDirectory {
+    phase: Phase,
+    /// Each queued change has a clone.
+    permit: QueuePermit,
+    pin: Option<PinnedDelegation>,
+    used: Duration,
+    /// Until when it is not opened again.
+    suspended_until: Duration,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Phase {
+    /// Not all nodes know of it yet.
+    Announcing,
+    /// Changes are queued.
+    Open,
+    /// It takes no more changes, but still has some.
+    Draining,
+    /// Nothing is queued. It is remembered until its last announcement has expired.
+    #[default]
+    Closed,
+}
+
+impl OwnDirectories {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a permit if `directory` is open, and still delegated to this node.
+    pub(super) fn permit(&mut self, directory: &str, now: Duration) -> Option<QueuePermit> {
+        let own = self.0.get_mut(directory).filter(|it| it.phase == Phase::Open)?;
+        own.used = now;
+        own.is_delegated(now).then(|| own.permit.clone())
+    }
+
+    pub(super) fn may_open(&self, directory: &str, now: Duration) -> bool {
+        let is_free = |it: &OwnDirectory| it.phase == Phase::Closed && it.suspended_until <= now;
+        let bytes: usize = self.announced().map(String::len).sum();
+        self.0.get(directory).is_none_or(is_free) && bytes < ANNOUNCED_BYTES_MAX
+    }
+
+    /// Begins to open a directory, before it is announced.
+    pub(super) fn begin_opening(&mut self, directory: &str, pin: PinnedDelegation, now: Duration) {
+        let own = self.0.entry(directory.to_owned()).or_default();
+        own.phase = Phase::Announcing;
+        own.pin = Some(pin);
+        own.used = now;
+    }
+
+    /// Opens a directory of which all nodes know, unless it has been recalled meanwhile.
+    pub(super) fn finish_opening(&mut self, directory: &str) {
+        if let Some(own) = self.0.get_mut(directory).filter(|it| it.phase == Phase::Announcing) {
+            own.phase = Phase::Open;
+        }
+    }
+
+    /// Returns the permit of a change that a previous process has queued.
+    pub(super) fn resume(&mut self, directory: &str, now: Duration) -> QueuePermit {
+        let own = self.0.entry(directory.to_owned()).or_default();
+        own.phase = Phase::Draining;
+        own.used = now;
+        own.permit.clone()
+    }
+
+    pub(super) fn contains(&self, directory: &str) -> bool {
+        self.0.contains_key(directory)
+    }
+
+    /// Stops queuing in `directory` for a while. Returns whether it must be drained now.
+    pub(super) fn suspend(&mut self, directory: &str, now: Duration) -> bool {
+        let Some(own) = self.0.get_mut(directory) else { return false };
+        own.suspended_until = now + SUSPENSION;
+        own.begin_draining()
+    }
+
+    /// Closes `directory` if it is drained, and returns whether it is closed.
+    pub(super) fn close_if_drained(&mut self, directory: &str, now: Duration) -> bool {
+        self.0.get_mut(directory).is_none_or(|it| it.close_if_drained(now))
+    }
+
+    /// Lets other nodes change a directory whose uploads fail. Those then rely on preconditions.
+    pub(super) fn unpin(&mut self, directory: &str) {
+        if let Some(own) = self.0.get_mut(directory).filter(|it| it.phase == Phase::Draining) {
+            own.pin = None;
+        }
+    }
+
+    /// Closes the unused directories, and returns those that must be drained now.
+    pub(super) fn sweep(&mut self, now: Duration) -> Vec<String> {
+        let mut recalled = Vec::new();
+        for (directory, own) in &mut self.0 {
+            let is_unused = !own.permit.is_in_use() && own.used + UNUSED_MAX <= now;
+            if is_unused {
+                own.begin_draining();
+            } else if !own.is_delegated(now) && own.begin_draining() {
+                recalled.push(directory.clone());
+            }
+            own.close_if_drained(now);
+        }
+        self.0.retain(|_, it| {
+            it.phase != Phase::Closed || now < it.suspended_until.max(it.used + SUSPENSION)
+        });
+        recalled
+    }
+
+    /// Returns the directories that the other nodes must know of.
+    pub(super) fn announced(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().filter(|(_, it)| it.phase != Phase::Closed).map(|(directory, _)| directory)
+    }
+}
+
+impl OwnDirectory {
+    fn is_delegated(&self, now: Duration) -> bool {
+        self.pin.as_ref().is_some_and(|it| it.renew(now))
+    }
+
+    fn begin_draining(&mut self) -> bool {
+        let was_open = matches!(self.phase, Phase::Announcing | Phase::Open);
+        if was_open {
+            self.phase = Phase::Draining;
+        }
+        was_open
+    }
+
+    fn close_if_drained(&mut self, now: Duration) -> bool {
+        if self.phase == Phase::Draining && !self.permit.is_in_use() {
+            self.phase = Phase::Closed;
+            self.pin = None;
+            self.used = now;
+        }
+        self.phase == Phase::Closed
+    }
+}

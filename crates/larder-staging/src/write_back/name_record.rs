@@ -1,0 +1,150 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A queued change of a name: its record in the staging directory, and its request to the store.
+
+use std::{
+    fs,
+    path::{Path as LocalPath, PathBuf},
+    time::SystemTime,
+};
+
+use futures::stream;
+use larder_atomic_file::{AtomicFile, Durability};
+use larder_client::{
+    Caller, Grant,
+    write::{Precondition, WriteRequest},
+};
+use larder_core::{Attributes, Error, ErrorKind, Key, Path, Result, UnixMillis, Validator};
+
+use super::{
+    name_table::{NameChange, NameRecord},
+    times::{CLOCK_SKEW_MAX, PERMIT_AGE_MAX, is_written_after, is_written_before},
+};
+use crate::{
+    staging::{Staging, failed},
+    upload::is_permanent,
+};
+
+/// The file extension of a record.
+const NAME_RECORD: &str = "name";
+
+impl NameChange {
+    /// Returns whether the change stays queued after `error`. A removal that the store denies is
+    /// given up, because nothing else could end it.
+    pub(super) fn is_retried_after(&self, error: &Error) -> bool {
+        let awaits_permission = error.kind() == ErrorKind::Denied && !self.is_removal();
+        !is_permanent(error) && (error.is_transient() || awaits_permission)
+    }
+}
+
+impl NameRecord {
+    pub(super) fn write(&self, file: &LocalPath) -> Result<()> {
+        let text = serde_json::to_vec(self).map_err(|error| failed(file, error.into()))?;
+        AtomicFile::new(file, Durability::Unsynced).write(text).map_err(|error| failed(file, error))
+    }
+
+    /// Returns `None` if the record is damaged.
+    pub(super) fn read(file: &LocalPath) -> Option<Self> {
+        serde_json::from_slice(&fs::read(file).ok()?).ok()
+    }
+}
+
+impl Staging {
+    pub(super) fn new_name_record(&self) -> PathBuf {
+        self.new_path().with_extension(NAME_RECORD)
+    }
+
+    pub(super) fn name_records(&self) -> Result<Vec<PathBuf>> {
+        let mut files = self.entries()?;
+        files.retain(|it| it.extension().is_some_and(|it| it == NAME_RECORD));
+        Ok(files)
+    }
+
+    /// Makes a change in the store. A repeat has no further effect.
+    pub(super) async fn apply(&self, record: &NameRecord) -> Result<()> {
+        let NameRecord { path, change, .. } = record;
+        let location = self.location_of(path);
+        if location.is_none() {
+            return Err(Error::unavailable(format!("there is no mount {}", path.mount)));
+        }
+        if record.location.is_some() && record.location != location {
+            return Err(Error::stale("its mount has been pointed to another location"));
+        }
+        let time = record.time.to_system_time();
+        if time + PERMIT_AGE_MAX <= self.now() {
+            self.check_not_overtaken(record).await?;
+        }
+        let grant = self.grant_of(record.user);
+        match change {
+            NameChange::CreateDirectory(attributes) => {
+                self.put_marker(&grant, path, attributes).await
+            }
+            NameChange::RemoveFile(seen) => self.remove_older(&grant, path, seen, time).await,
+            NameChange::RemoveDirectory => self.filesystem.remove(&grant, path.clone()).await,
+        }
+    }
+
+    /// Fails with `Stale` if another client has used the name of a directory since its change. No
+    /// precondition covers that.
+    async fn check_not_overtaken(
+        &self,
+        NameRecord { path, change, time, .. }: &NameRecord,
+    ) -> Result<()> {
+        let larder = &Caller::larder();
+        let is_overtaken = match change {
+            NameChange::CreateDirectory(_) => {
+                let name = Key::new(path.key.as_str().trim_end_matches('/'))?;
+                self.current_status(larder, &Path::new(path.mount.clone(), name)).await?.is_some()
+            }
+            NameChange::RemoveDirectory => {
+                let marker = self.current_status(larder, path).await?;
+                marker.is_some_and(|it| is_written_after(&it, time.to_system_time()))
+            }
+            NameChange::RemoveFile(_) => false,
+        };
+        match is_overtaken {
+            true => Err(Error::stale("another client has used that name in the meantime")),
+            false => Ok(()),
+        }
+    }
+
+    /// If another client has made the directory, its marker stays.
+    async fn put_marker(&self, grant: &Grant, path: &Path, attributes: &Attributes) -> Result<()> {
+        let request = WriteRequest {
+            path: path.clone(),
+            length: 0,
+            body: Box::pin(stream::empty()),
+            attributes: attributes.clone(),
+            only_if: Some(Precondition::Unique),
+            is_bulk: false,
+        };
+        match self.filesystem.write(grant, request).await {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the file that was `seen`, or another one that the store already had at `time`,
+    /// because the mount may have had outdated metadata.
+    ///
+    /// Fails with `Stale` if another client has written the file since, even with equal content.
+    async fn remove_older(
+        &self,
+        grant: &Grant,
+        path: &Path,
+        seen: &Validator,
+        time: SystemTime,
+    ) -> Result<()> {
+        let remove = |seen| self.filesystem.remove_unchanged(grant, path.clone(), seen);
+        // The response to the mount's own upload has no time.
+        let modified = seen.modified.unwrap_or(UnixMillis::from_system_time(time + CLOCK_SKEW_MAX));
+        let changed = match remove(Validator::new(seen.version.clone(), Some(modified))).await {
+            Err(error) if error.kind() == ErrorKind::Stale => error,
+            removed => return removed,
+        };
+        match self.current_status(&Caller::larder(), path).await? {
+            Some(found) if is_written_before(&found, time) => remove(Validator::of(&found)).await,
+            Some(_) => Err(changed),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The directories whose markers wait in the upload queue, and the entries whose removal does.
+//!
+//! A queued marker takes its directory's later times and owners, so that one request stores all.
+
+use std::{collections::BTreeSet, time::SystemTime};
+
+use larder_client::{
+    QueuePermit, UploadScope,
+    message::{ListRequest, ListStart},
+};
+use larder_core::{Attributes, Ownership, Path, PosixMetadata, Result};
+use larder_staging::NameChange;
+
+use super::{
+    markers::new_marker,
+    times::{Directories, names_in},
+};
+use crate::{refusal::read_only, request::current_grant};
+
+impl Directories {
+    /// Creates a directory by queuing its marker.
+    pub(crate) async fn queue_creation(
+        &self,
+        directory: &Path,
+        permissions: u16,
+        ownership: Ownership,
+        permits: Vec<QueuePermit>,
+    ) -> Result<()> {
+        let marker = new_marker(permissions, Some(self.now()), ownership);
+        self.forget(directory);
+        self.set_stored(directory, &marker);
+        let change = NameChange::CreateDirectory(Box::new(marker));
+        let staging = self.staging.as_ref().ok_or_else(read_only)?;
+        staging.queue_name(&current_grant(), directory, change, permits).await
+    }
+
+    /// Returns the names in `directory` that the store still has, although they were removed.
+    pub(crate) fn removed_names(&self, directory: &Path) -> BTreeSet<String> {
+        let removed = self.staging.iter().flat_map(|it| it.queued_removals_in(directory));
+        let start = directory.key.as_str().len();
+        removed.map(|it| it.key.as_str()[start..].trim_end_matches('/').to_owned()).collect()
+    }
+
+    /// Returns whether the cached listing of `directory` has only entries that were removed.
+    pub(crate) async fn is_empty_after_removals(&self, directory: &Path) -> Result<bool> {
+        let removed = self.removed_names(directory);
+        let mut start = Some(ListStart::Beginning);
+        while let Some(request) = start.map(|it| ListRequest::for_directory(directory, it)) {
+            let page = self.filesystem.list(&current_grant(), request).await?.page;
+            let has_nameless = page.prefixes.contains(&format!("{}/", directory.key));
+            let is_left = |name: &&str| !name.is_empty() && !removed.contains(*name);
+            if has_nameless || names_in(directory, &page).iter().any(is_left) {
+                return Ok(false);
+            }
+            start = page.next.clone().map(ListStart::Token);
+        }
+        Ok(true)
+    }
+
+    /// Sets the time in a queued marker, and returns whether there is one that can still change.
+    pub(super) fn touch_queued(&self, directory: &Path, time: SystemTime) -> bool {
+        let metadata = PosixMetadata { permissions: None, modified: Some(time) };
+        self.amend_queued(directory, |marker| metadata.apply_to(marker))
+    }
+
+    /// Like [`Self::touch_queued`], for any change.
+    pub(super) fn amend_queued(
+        &self,
+        directory: &Path,
+        amend: impl FnOnce(&mut Attributes),
+    ) -> bool {
+        let amended = self.staging.as_ref().and_then(|it| it.amend_directory(directory, amend));
+        amended.map(|marker| self.set_stored(directory, &marker)).is_some()
+    }
+
+    /// Waits for the queued changes that decide whether `directory` has a marker, or needs one.
+    pub(super) async fn wait_for_queued(&self, directory: &Path) -> Result<()> {
+        let Some(staging) = &self.staging else { return Ok(()) };
+        let scope = match self.emptied.contains(directory) {
+            true => UploadScope::Level(&directory.mount, directory.key.as_str()),
+            false => UploadScope::Name(directory),
+        };
+        staging.wait_for_names(scope).await
+    }
+}

@@ -1,0 +1,218 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What one node has queued, as the others see it. The store refuses an upload for as long as a test needs it queued."""
+
+import fcntl
+import itertools
+import os
+import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from botocore.exceptions import ClientError
+from support.harness import WAIT_S, until
+from support.proxied_lake import error_of, settled
+from support.queuing_lake import sync
+
+
+class Pair:
+    """Two nodes with write-back. Each new directory is used by the first alone, until a test reads it."""
+
+    def __init__(self, cluster, proxy):
+        self.cluster = cluster
+        self.writer, self.reader = cluster.nodes
+        self.here, self.there = (it.fuse / "lake" for it in cluster.nodes)
+        self.proxy = proxy
+        self.numbers = itertools.count()
+        self.reader.cli("rules", "set", "/lake", "--write-back")
+        # The store is probed in the background, and closes wait until it has passed.
+        until(self.has_write_back)
+
+    def has_write_back(self):
+        path = self.here / self.new_directory() / "probe"
+        self.refuse("probe")
+        error = error_of(path.write_text, "probe")
+        self.proxy.faults()
+        error_of(sync, path)
+        path.unlink(missing_ok=True)
+        sync(self.here)
+        return error is None
+
+    def new_directory(self):
+        name = f"d{next(self.numbers)}"
+        (self.here / name).mkdir()
+        return name
+
+    def refuse(self, containing):
+        self.proxy.faults({"match": {"method": "PUT", "path_contains": containing}, "action": {"status": {"code": 400}}})
+
+    def queue(self, name, text):
+        """Writes a file whose upload has failed once, and is repeated only on demand."""
+        self.refuse(name)
+        (self.here / name).write_text(text)
+        assert error_of(sync, self.here / name) == "EIO"
+        self.proxy.faults()
+
+
+@pytest.fixture
+def pair(make_cluster, proxy):
+    yield Pair(make_cluster(2, mounted=True, writable=["lake"]), proxy)
+    proxy.faults()
+
+
+def test_every_front_end_of_another_node_sees_a_queued_file(pair, tmp_path):
+    s3, cli = pair.reader.s3, pair.reader.cli
+
+    def synced(key):
+        cli("sync", f"/lake/{os.path.dirname(key)}", f"file://{tmp_path}/out")
+        return (tmp_path / "out/f").read_text()
+
+    def flushed(key):
+        sync(pair.there / os.path.dirname(key))
+        return settled(pair.writer) == {} and key
+
+    def renamed(key):
+        (pair.there / key).parent.rename(pair.there / "renamed")
+        return (pair.here / "renamed/f").read_text()
+
+    views = [
+        lambda key: (pair.there / key).read_text(),
+        lambda key: os.listdir((pair.there / key).parent) == ["f"] and key,
+        lambda key: s3.get_object(Bucket="lake", Key=key)["Body"].read().decode(),
+        lambda key: s3.list_objects_v2(Bucket="lake", Prefix=key[:-2])["Contents"][-1]["Key"],
+        lambda key: cli("cat", f"/lake/{key}").stdout,
+        synced,
+        flushed,
+        renamed,
+    ]
+    for key, view in [(f"{pair.new_directory()}/f", it) for it in views]:
+        pair.queue(key, key)
+        assert view(key) == key
+
+
+def test_a_queued_overwrite_replaces_what_another_kernel_has_cached(pair, stored):
+    name = pair.new_directory()
+    (pair.here / name / "f").write_text("old")
+    sync(pair.here)
+    # The first node has closed the directory once the second no longer hears of it.
+    until(lambda: "write-back" not in pair.writer.cli("locks").stdout)
+    assert (pair.there / name / "f").read_text() == "old"
+
+    def is_queued():
+        pair.refuse(f"{name}/f")
+        error = error_of((pair.here / name / "f").write_text, "newer")
+        pair.proxy.faults()
+        if error:
+            (pair.here / name / "f").write_text("old")
+        return error is None
+
+    until(is_queued)
+    assert (pair.there / name / "f").stat().st_size == len("newer")
+    assert stored(f"{name}/f") == {f"{name}/f": b"newer"}
+
+
+def test_a_marker_follows_what_another_node_has_queued_below_it(pair, stored):
+    name = pair.new_directory()
+    for marker, write in [("_SUCCESS", lambda key: (pair.there / key).touch()),
+                          ("done", lambda key: pair.reader.s3.put_object(Bucket="lake", Key=key))]:
+        (pair.here / name / f"part={marker[-1]}").mkdir()
+        part = f"{name}/part={marker[-1]}/rows"
+        pair.refuse("rows")
+        error_of((pair.here / part).write_text, "rows")
+        with pytest.raises((OSError, ClientError)):
+            write(f"{name}/{marker}")
+        assert stored(f"{name}/{marker}") == {}
+        pair.proxy.faults()
+        write(f"{name}/{marker}")
+        assert stored(part) == {part: b"rows"}
+        name = pair.new_directory()
+
+
+def test_a_failed_upload_fails_only_the_readers_of_its_file(pair):
+    name = pair.new_directory()
+    pair.refuse("refused")
+    (pair.here / name / "refused").write_text("late")
+    (pair.here / name / "other").write_text("other")
+    assert error_of((pair.there / name / "refused").read_text) == "EIO"
+    assert (pair.there / name / "other").read_text() == "other"
+    (pair.there / name / "theirs").write_text("theirs")
+    pair.proxy.faults()
+    assert (pair.there / name / "refused").read_text() == "late"
+
+
+def test_a_queued_file_is_seen_after_a_crash_of_its_node(pair):
+    key = f"{pair.new_directory()}/f"
+    pair.queue(key, "queued")
+    pair.writer.kill()
+    pair.writer.start()
+    assert (pair.there / key).read_text() == "queued"
+
+
+def test_the_queue_of_a_lost_node_blocks_nobody_and_replaces_nothing(pair, stored):
+    key = f"{pair.new_directory()}/f"
+    pair.queue(key, "queued")
+    pair.writer.process.send_signal(signal.SIGSTOP)
+    try:
+        assert not (pair.there / key).exists()
+        (pair.there / key).write_text("newer")
+        sync(pair.there / key)
+    finally:
+        pair.writer.process.send_signal(signal.SIGCONT)
+    assert error_of(sync, pair.here) == "EIO"
+    assert (stored(key), settled(pair.writer)) == ({key: b"newer"}, {key: b"queued"})
+
+
+def test_a_returning_node_spares_what_a_rerun_has_written_even_with_equal_content(pair, stored):
+    name = pair.new_directory()
+    here, there = pair.here / name, pair.there / name
+    (here / "emptied").mkdir()
+    for file in ["removed", "overwritten"]:
+        (here / file).write_text("same")
+    sync(here)
+    pair.proxy.faults(*[{"match": {"method": "PUT", "path_contains": it}, "action": {"status": {"code": 403}}} for it in ["held", "was-"]])
+    (here / "held").write_text("holds the ordered changes back")
+    (here / "removed").unlink()
+    (here / "overwritten").write_text("older")
+    (here / "emptied").rmdir()
+    (here / "was-directory").mkdir()
+    (here / "was-directory/f").write_text("older")
+    pair.writer.kill()
+    pair.proxy.faults()
+    (there / "emptied").rmdir()
+    (there / "emptied").mkdir()
+    (there / "held").mkdir()
+    newer = {"removed": b"same", "overwritten": b"same", "was-directory": b"file", "held/f": b"inside"}
+    for file, data in newer.items():
+        (there / file).write_bytes(data)
+    sync(there)
+    pair.writer.start()
+    assert error_of(sync, here) == "EIO"
+    assert settled(pair.writer).keys() == {f"{name}/{it}" for it in ["held", "overwritten", "was-directory/f"]}
+    assert {key.removeprefix(f"{name}/"): it for key, it in stored(name).items() if not key.endswith("/")} == newer
+    assert (here / "emptied").is_dir()
+
+
+def test_what_is_written_under_a_lock_is_stored_at_its_close(pair, stored):
+    name = pair.new_directory()
+    with open(pair.here / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        (pair.here / name / "f").write_text("guarded")
+        assert stored(f"{name}/f") == {f"{name}/f": b"guarded"}
+
+
+def test_two_nodes_that_write_in_one_directory_lose_nothing(pair, stored):
+    name = pair.new_directory()
+    script = 'for it in $(seq 15); do echo $0 $it >>log; mkdir lock-$it 2>/dev/null && echo $it; echo $it >$0.tmp; mv $0.tmp $0; done'
+
+    def run(root):
+        command = ["sh", "-ec", script + "; :", root.parent.parent.name]
+        return subprocess.run(command, cwd=root / name, check=True, capture_output=True, text=True, timeout=3 * WAIT_S).stdout.split()
+
+    with ThreadPoolExecutor() as pool:
+        winners = [it for output in pool.map(run, [pair.here, pair.there]) for it in output]
+    assert sorted(map(int, winners)) == list(range(1, 16))
+    pair.reader.cli("flush", "/lake")
+    files = {key: data for key, data in stored(f"{name}/").items() if not key.endswith("/")}
+    assert len(set(files.pop(f"{name}/log").splitlines())) == 30
+    assert list(files.values()) == [b"15\n"] * 2
+    assert [settled(it) for it in pair.cluster.nodes] == [{}, {}]
