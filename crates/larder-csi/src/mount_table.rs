@@ -75,6 +75,13 @@ pub(crate) fn state_of(table: &[MountLine], target: &Path) -> Result<TargetState
     })
 }
 
+/// Returns the Larder path of the volume on `target`, if there is one.
+pub(crate) fn bound_path(table: &[MountLine], target: &Path) -> Option<String> {
+    let target = resolve(target);
+    let line = table.iter().rfind(|line| line.point == target).filter(|it| it.is_larder())?;
+    Some(format!("{}/", line.root.to_str()?))
+}
+
 /// Returns the device numbers of the Larder mounts that are mounted anywhere but at their source.
 pub(crate) fn devices_in_use(table: &[MountLine]) -> Vec<u64> {
     let others = table.iter().filter(|it| it.is_larder() && !is_key_mount(it));

@@ -21,6 +21,8 @@ pub struct MountLine {
     parent: u64,
     /// The mount point.
     pub point: PathBuf,
+    /// The directory of the file system that is mounted there.
+    pub root: PathBuf,
     /// `major:minor`.
     pub(crate) device: String,
     /// The file system type, for example `fuse.larder`.
@@ -88,7 +90,9 @@ pub fn parse_mount_table(text: &[u8]) -> Vec<MountLine> {
         let mut number = || std::str::from_utf8(fields.next()?).ok()?.parse().ok();
         let (id, parent) = (number()?, number()?);
         let device = fields.next()?;
-        let is_deleted = fields.next()?.ends_with(b"//deleted");
+        let root = fields.next()?;
+        let is_deleted = root.ends_with(b"//deleted");
+        let root = unescape(root.strip_suffix(b"//deleted").unwrap_or(root)).into();
         let point = unescape(fields.next()?).into();
         let options = fields.next()?;
         let mut tags = fields.clone().take_while(|field| *field != b"-");
@@ -98,7 +102,17 @@ pub fn parse_mount_table(text: &[u8]) -> Vec<MountLine> {
         let is_writable = options.starts_with(b"rw") && fields.nth(1)?.starts_with(b"rw");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let (device, kind) = (text(device), text(kind));
-        Some(MountLine { id, parent, point, device, kind, is_writable, is_deleted, is_shared })
+        Some(MountLine {
+            id,
+            parent,
+            point,
+            root,
+            device,
+            kind,
+            is_writable,
+            is_deleted,
+            is_shared,
+        })
     };
     text.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
 }
@@ -153,6 +167,7 @@ mod tests {
             42 27 0:52 / /mnt/a\\040b rw - tmpfs x\\0 rw\n";
         let at = |point: &str| topmost(parse_mount_table(text), Path::new(point));
         let larder = MountLine {
+            root: "/".into(),
             id: 41,
             parent: 27,
             point: "/mnt/a b\\".into(),

@@ -14,6 +14,7 @@ import grpc
 import pytest
 from support.csi import Node, field, mounts_below, run_in_user_namespace
 from support.harness import WAIT_S, is_mounted, rounds, until
+from support.proxied_lake import error_of
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for bind mounts")
 SLOW = pytest.mark.skipif(not os.environ.get("LARDER_TEST_FULL"), reason="waits for timeouts")
@@ -89,6 +90,36 @@ def test_a_pod_with_a_user_namespace(node):
     assert [(node.store / "ana/d" / it).read_text() for it in ["before", "after"]] == ["data"] * 2
     assert (plain / "ana/d/after").read_text() == "data"
     run_in_user_namespace(own, 'chown 7:8 ana/d && chmod 750 ana/d && test "$(stat -c %u:%g:%a ana/d)" = 7:8:750')
+
+
+def test_write_back_shows_queued_files_to_other_volumes_and_uploads_them_before_unpublishing(tmp_path, origin, bucket, proxy, stored):
+    node = Node(tmp_path, f"s3://{bucket}", {"AWS_ENDPOINT_URL": proxy.url, **origin.environment()})
+    refuse = {"match": {"method": "PUT", "path_contains": "/file"}, "action": {"status": {"code": 400}}}
+
+    def is_queued(path):
+        proxy.faults(refuse)
+        error = error_of(path.write_text, "queued")
+        if error:
+            proxy.faults()
+            path.unlink()
+        return error is None
+
+    try:
+        node.start()
+        node.server.cli("rules", "set", "/lake/shared", "--write-back")
+        ana = node.publish("a", "ana", "/lake/shared", create="true")
+        bob = node.publish("b", "bob", "/lake/shared")
+        until(lambda: is_queued(ana / "file-1"))
+        assert errno_of((bob / "file-1").read_text) == errno.EIO
+        proxy.faults()
+        assert (bob / "file-1").read_text() == "queued"
+        assert is_queued(ana / "file-2")
+        assert "UNAVAILABLE: /lake/shared/file-2 is queued" in refusal(node.unpublish, "a")
+        proxy.faults()
+        node.unpublish("a")
+        assert stored("shared/file") == {"shared/file-1": b"queued", "shared/file-2": b"queued"}
+    finally:
+        node.close()
 
 
 def test_refusals_name_the_remedy_and_leave_nothing(node):

@@ -12,7 +12,7 @@ use std::{
 };
 
 use larder_control::{ControlClient, ControlError, VolumeRequest, VolumeSource, VolumesInUse};
-use larder_core::Clock;
+use larder_core::{Clock, ErrorKind};
 use larder_fuse::mount_table;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -22,7 +22,7 @@ use super::{
     volume::Volume,
 };
 use crate::{
-    mount_table::{TargetState, devices_in_use, state_of},
+    mount_table::{TargetState, bound_path, devices_in_use, state_of},
     status::{Code, Status},
 };
 
@@ -97,8 +97,33 @@ impl Publisher {
 
     pub(super) async fn unpublish(&self, target: &Path) -> Result<(), Status> {
         let _guard = self.claim(target)?;
+        self.flush(target).await?;
         let target = target.to_owned();
         blocking(move || bind::remove(&target)).await
+    }
+
+    /// Waits for what write-back has queued in a volume, because its node may be drained next.
+    /// Without a server, the queue stays on disk for the next one.
+    async fn flush(&self, target: &Path) -> Result<(), Status> {
+        let target = target.to_owned();
+        let path = blocking(move || Ok(bound_path(&mount_table()?, &target))).await?;
+        let Some(path) = path else { return Ok(()) };
+        let Ok(Ok(server)) = timeout(STEP_WAIT_MAX, ControlClient::connect(&self.state)).await
+        else {
+            return Ok(());
+        };
+        let body = serde_json::json!({ "path": path, "only_this_node": true });
+        match timeout(STEP_WAIT_MAX, server.post::<()>("/v1/flush", &body)).await {
+            Ok(Err(ControlError::Error(error))) if error.kind() == ErrorKind::Unavailable => {
+                Err(error.into())
+            }
+            Ok(_) => Ok(()),
+            Err(_) => Err(Code::Unavailable.because(format!(
+                "the files that were written in {path} are still being uploaded; `larder status` \
+                 on the node {} shows them",
+                self.node
+            ))),
+        }
     }
 
     /// Tells the server which mounts have volumes, so that it can unmount the rest. Never returns.
