@@ -173,9 +173,9 @@ fn shrink_scenario(mut scenario: Scenario, mut report: String) -> String {
 
 /// Removes actions for as long as the program still fails, and returns its last report.
 fn shrink_program(mut program: Program, mut report: String) -> String {
-    for at in (0..program.actions.len()).rev() {
+    for at in (0..program.steps.len()).rev() {
         let mut smaller = program.clone();
-        smaller.actions.remove(at);
+        smaller.steps.remove(at);
         if let Err(new_report) = try_program(&smaller) {
             program = smaller;
             report = new_report;

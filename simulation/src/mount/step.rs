@@ -120,7 +120,7 @@ impl Settings {
     }
 
     pub(crate) fn with_write_back(self) -> Self {
-        Self { nodes: 1, has_write_back: true, ..self }
+        Self { has_write_back: true, ..self }
     }
 }
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks the promise of write-back on a lone node.
+//! Checks the promise of write-back, on one node and on two.
 //!
 //! A program writes whole files, markers among them, while the store fails, its requests overtake
-//! each other and the server crashes. The store is checked after each change, because the machine
-//! and its disk could be lost at any of those moments.
+//! each other, another client writes, and the server crashes, freezes or is cut off. The store is
+//! checked after each change, because the machine and its disk could be lost at any moment.
 //!
 //! | module | responsibility |
 //! |---|---|

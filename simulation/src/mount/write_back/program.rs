@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use larder_core::Random;
 
-use crate::step::{Content, Fault, Name, Settings, pick};
+use crate::{
+    cluster::NodeIndex,
+    peers::Disruption,
+    step::{Content, Fault, Name, Settings, pick},
+};
 
 pub(super) const DIRECTORY: Name = "d";
 pub(super) const FILES: [Name; 5] = ["a", "b", "c", "d/a", "d/b"];
@@ -19,8 +23,15 @@ pub(crate) struct Program {
     pub(super) settings: Settings,
     /// Orders the store's requests.
     pub(super) seed: u64,
-    /// Each may meet a crash, after which the mount is adopted.
-    pub(crate) actions: Vec<(Action, Option<Fault>)>,
+    pub(crate) steps: Vec<ProgramStep>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProgramStep {
+    pub(super) node: NodeIndex,
+    pub(super) action: Action,
+    /// A crash, after which the mount is adopted.
+    pub(super) fault: Option<Fault>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +46,15 @@ pub(crate) enum Action {
     },
     Rename(Name, Name),
     Remove(Name),
+    /// Removes the directory with its files, and makes it again.
+    Recreate,
     Chmod(Name, u16),
+    Read(Name),
+    List(Name),
+    /// Another client writes directly to the store.
+    AtStore(Name, Content),
+    /// The other node reads a file while the first is out of reach.
+    ReadDuring(Disruption, Name),
     Sync(Name),
     SyncDirectory(Name),
     /// Time passes, and the next action meets the uploads that are due.
@@ -58,8 +77,14 @@ impl Program {
         let crash_percent = pick(random, &[0, 15]);
         let crashes = [Fault::CrashBefore, Fault::CrashAfter, Fault::LostReply];
         let crash = || pick(random, &crashes)(random.below(6));
-        let draw = |_| (Action::draw(random), (random.below(100) < crash_percent).then(crash));
-        Self { settings, seed, actions: (0..ACTIONS).map(draw).collect() }
+        // A node queues nothing in a directory that the other has just used.
+        let second_percent = if settings.nodes > 1 { pick(random, &[5, 30]) } else { 0 };
+        let draw = |_| {
+            let node = usize::from(random.below(100) < second_percent);
+            let fault = (node == 0 && random.below(100) < crash_percent).then(crash);
+            ProgramStep { node, action: Action::draw(random), fault }
+        };
+        Self { settings, seed, steps: (0..ACTIONS).map(draw).collect() }
     }
 }
 
@@ -76,7 +101,7 @@ impl Action {
             Fault::CrashBefore,
             Fault::CrashAfter,
         ];
-        match random.below(100) {
+        match random.below(115) {
             0..25 => Self::Write(name(), content),
             25..40 => Self::Append(name(), Content(content.0.max(8), content.1)),
             40..52 => Self::Publish { name: name(), content, closes_first: is_heads },
@@ -90,7 +115,15 @@ impl Action {
                 let fault = (random.below(4) > 0).then(|| pick(random, &faults)(random.below(3)));
                 Self::Wait { time, fault, keeps_mount: is_heads }
             }
-            _ => Self::Crash { keeps_mount: is_heads },
+            95..100 => Self::Crash { keeps_mount: is_heads },
+            100..103 => Self::Recreate,
+            103..107 => Self::Read(name()),
+            107..111 => Self::List(pick(random, &["", DIRECTORY])),
+            111..113 => Self::AtStore(name(), Content(12, content.1)),
+            _ => {
+                let disruption = pick(random, &[Disruption::Freeze(0), Disruption::Isolation(0)]);
+                Self::ReadDuring(disruption, name())
+            }
         }
     }
 }
