@@ -79,11 +79,11 @@ impl Plan {
     }
 
     /// Returns each side's result of each round. Which goes first rotates.
-    pub(super) fn take_turns<S>(
+    pub(super) fn take_turns<S, T: Clone>(
         &self,
         sides: &[S],
-        measure: impl Fn(&S, usize) -> Result<f64>,
-    ) -> Result<Vec<Vec<f64>>> {
+        measure: impl Fn(&S, usize) -> Result<T>,
+    ) -> Result<Vec<Vec<T>>> {
         let mut results = vec![Vec::new(); sides.len()];
         for round in 0..self.rounds() {
             for at in (0..sides.len()).map(|turn| (round + turn) % sides.len()) {

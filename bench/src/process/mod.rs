@@ -4,6 +4,7 @@
 //! Each uses free ports and a scratch directory, and is terminated by process id when dropped, even
 //! after an error.
 
+pub mod bindfs;
 pub mod child;
 pub mod cpu;
 pub mod gateway;

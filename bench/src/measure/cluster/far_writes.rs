@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Programs that write on the mount while MinIO is 20 ms away, on a lone node with and without
-//! write-back, and on a node of a cluster, compared with other builds, rclone and JuiceFS. A time
-//! ends with its program, although a write-back cache is then still uploading.
+//! Programs that write on the mount while MinIO is 20 ms away, on a lone node and on a node of
+//! a cluster, with and without write-back. Larder's caches are full. The references are other
+//! builds, rclone, JuiceFS, and bindfs on the local disk.
 
 use std::{
     fs,
@@ -17,9 +17,10 @@ use super::{BUCKET, small_writes::start_nodes};
 use crate::{
     measure::{plan::Plan, remote_store::DISTANT},
     process::{
+        bindfs,
         child::Server,
         juicefs::{self, Volume},
-        larder::{Larder, Store},
+        larder::{Larder, LaunchOptions, Store},
         minio::Minio,
         rclone,
         store_proxy::StoreProxy,
@@ -31,6 +32,12 @@ const RCLONE_OPTIONS: [&str; 3] =
     ["--vfs-cache-mode=full", "--vfs-write-back=1s", "--transfers=32"];
 /// A mount has no uploads left once the store has had no request for this long.
 const QUIET_TIME: Duration = Duration::from_millis(1_500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The size of each cache, and a script that writes more than that for each of two nodes.
+const CACHE: &str = "600MiB";
+const FILL: &str = "for it in $(seq 20); do head -c 64M /dev/zero >$it; done; sync .";
+/// The part that leaves out the sides of Larder that write through.
+const ONLY_WRITE_BACK: &str = "write-back";
 
 /// Makes an archive and a repository of 500 files in 56 directories, which is the shape of pip.
 const INPUTS: &str = "
@@ -79,16 +86,27 @@ struct Program {
 
 /// How Larder runs on one side.
 #[derive(Debug, Clone, Copy)]
-enum Setup {
-    Alone,
-    Pair,
-    WriteBack,
+struct Setup {
+    nodes: usize,
+    has_write_back: bool,
+}
+
+/// What one run of a program has taken.
+#[derive(Debug, Clone, Copy)]
+struct Cost {
+    /// The seconds until the program ends.
+    seconds: f64,
+    /// The further seconds until the store has answered the last request.
+    lag: f64,
+    requests: f64,
 }
 
 /// A writable directory on a mount.
 struct Side {
     name: String,
     root: PathBuf,
+    /// Whether it belongs to the build that is measured.
+    is_own: bool,
 }
 
 /// The processes behind the sides, in the order in which they must stop.
@@ -108,65 +126,67 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let proxy = StoreProxy::start(minio.s3.address, folder)?;
     let store = Store { address: proxy.listen, keys: minio.s3.keys.clone() };
     let mut processes = Processes::default();
-    let mut sides = Vec::new();
-    for (name, setup) in [
-        ("a lone node", Setup::Alone),
-        ("a node of two", Setup::Pair),
-        ("a lone node with write-back", Setup::WriteBack),
-    ] {
-        sides.push(processes.start_larder(plan, folder, &store, (name.into(), setup))?);
-    }
-    let own_sides = sides.len();
-    for (name, program) in plan.builds().skip(1) {
-        let plan = Plan { larder: program.into(), ..plan.clone() };
-        sides.push(processes.start_larder(&plan, folder, &store, (name, Setup::Alone))?);
-    }
+    let mut sides = processes.start_builds(plan, folder, &store)?;
     sides.extend(processes.start_peers(plan, folder, &store)?);
+    let word = plan.part.as_deref().filter(|it| *it != ONLY_WRITE_BACK).unwrap_or_default();
     let mut rows = Vec::new();
-    let is_chosen = |it: &&Program| plan.part.as_ref().is_none_or(|part| it.name.contains(part));
-    for program in PROGRAMS.iter().filter(is_chosen) {
-        let times = plan.take_turns(&sides, |side, round| {
-            program.time(&side.root.join(format!("{}-{round}", program.name)), folder, &proxy)
+    for program in PROGRAMS.iter().filter(|it| it.name.contains(word)) {
+        let costs = plan.take_turns(&sides, |side, round| {
+            program.run(&side.root.join(format!("{}-{round}", program.name)), folder, &proxy)
         })?;
-        for (own, own_times) in sides.iter().zip(&times).take(own_sides) {
-            rows.extend(sides.iter().zip(&times).skip(own_sides).map(|(other, reference)| Row {
-                bench: "far-writes",
-                case: format!("{}: {}, against {}", own.name, program.name, other.name),
-                figure: "s",
-                larder: own_times.clone(),
-                reference: reference.clone(),
-                bound: None,
-                goal: None,
-            }));
-        }
+        rows.extend(program.rows(&sides, &costs));
     }
     Ok(rows)
 }
 
 impl Processes {
+    fn start_builds(&mut self, plan: &Plan, folder: &Path, store: &Store) -> Result<Vec<Side>> {
+        let lone = Setup { nodes: 1, has_write_back: false };
+        let own = [
+            ("a lone node", lone),
+            ("a node of two", Setup { nodes: 2, ..lone }),
+            ("a lone node with write-back", Setup { nodes: 1, has_write_back: true }),
+            ("a node of two with write-back", Setup { nodes: 2, has_write_back: true }),
+        ];
+        let mut sides = Vec::new();
+        for (name, setup) in own {
+            if setup.has_write_back || plan.part.as_deref() != Some(ONLY_WRITE_BACK) {
+                let root = self.start_larder(plan, folder, store, setup)?;
+                sides.push(Side { name: name.into(), root, is_own: true });
+            }
+        }
+        for (name, program) in plan.builds().skip(1) {
+            let plan = Plan { larder: program.into(), ..plan.clone() };
+            let root = self.start_larder(&plan, folder, store, lone)?;
+            sides.push(Side { name, root, is_own: false });
+        }
+        Ok(sides)
+    }
+
+    /// Returns the writable directory on the mount of the first node.
     fn start_larder(
         &mut self,
         plan: &Plan,
         folder: &Path,
         store: &Store,
-        (name, setup): (String, Setup),
-    ) -> Result<Side> {
+        setup: Setup,
+    ) -> Result<PathBuf> {
         let place = format!("larder-{}", self.nodes.len());
         let uri = format!("s3://{BUCKET}/{place}");
-        let (count, flags) = match setup {
-            Setup::Alone => (1, Vec::new()),
-            Setup::Pair => (2, Vec::new()),
-            Setup::WriteBack => (1, vec![format!("--write-back={BUCKET}")]),
-        };
-        let nodes = start_nodes(plan, &folder.join(place), (&uri, store), count, &flags)?;
+        let mut options = LaunchOptions { cache: CACHE, ..LaunchOptions::writable(BUCKET) };
+        options.arguments.extend(setup.has_write_back.then(|| format!("--write-back={BUCKET}")));
+        let nodes = start_nodes(plan, &folder.join(place), (&uri, store), setup.nodes, options)?;
         let root = nodes[0].mount_point().context("the node has no mount")?.join(BUCKET);
         self.nodes.extend(nodes);
-        Ok(Side { name, root })
+        run_script(FILL, &root, folder)?;
+        Ok(root)
     }
 
     fn start_peers(&mut self, plan: &Plan, folder: &Path, store: &Store) -> Result<Vec<Side>> {
         self.mounts.push(rclone::mount(store, BUCKET, folder, &RCLONE_OPTIONS)?);
-        let mut sides = vec![Side { name: "rclone".into(), root: folder.join("rclone") }];
+        self.mounts.push(bindfs::mount(folder)?);
+        let side = |name: &str| Side { name: name.into(), root: folder.join(name), is_own: false };
+        let mut sides = vec![side("rclone"), side("bindfs")];
         if !juicefs::is_installed() {
             return Ok(sides);
         }
@@ -174,7 +194,7 @@ impl Processes {
         for (name, options) in [("JuiceFS", &[][..]), ("JuiceFS --writeback", &["--writeback"])] {
             let home = folder.join(name);
             self.mounts.push(volume.mount(store, &home, options)?);
-            sides.push(Side { name: name.into(), root: home.join("JuiceFS").join(name) });
+            sides.push(Side { root: home.join("JuiceFS").join(name), ..side(name) });
         }
         self.volumes.push(volume);
         Ok(sides)
@@ -182,16 +202,45 @@ impl Processes {
 }
 
 impl Program {
-    /// Returns the seconds that the program takes in the new `directory`.
-    fn time(&self, directory: &Path, inputs: &Path, proxy: &StoreProxy) -> Result<f64> {
+    /// Runs the program in the new `directory`.
+    fn run(&self, directory: &Path, inputs: &Path, proxy: &StoreProxy) -> Result<Cost> {
         proxy.set_pace(&Default::default())?;
         fs::create_dir_all(directory)?;
         run_script(self.setup, directory, inputs)?;
         wait_until_quiet(proxy)?;
         proxy.set_pace(&DISTANT)?;
+        proxy.reset()?;
         let clock = Clock::system();
         run_script(self.script, directory, inputs)?;
-        Ok(clock.elapsed().as_secs_f64())
+        let seconds = clock.elapsed().as_secs_f64();
+        let lag = wait_until_quiet(proxy)?.as_secs_f64();
+        Ok(Cost { seconds, lag, requests: proxy.traffic()?.requests as f64 })
+    }
+
+    /// Compares the time of each own side with that of each reference, and reports its other costs.
+    fn rows(&self, sides: &[Side], costs: &[Vec<Cost>]) -> Vec<Row> {
+        let figures = |costs: &[Cost], figure: fn(&Cost) -> f64| costs.iter().map(figure).collect();
+        let mut rows = Vec::new();
+        for (own, own_costs) in sides.iter().zip(costs).filter(|(side, _)| side.is_own) {
+            let row = |figure, larder| Row {
+                bench: "far-writes",
+                case: format!("{}: {}", own.name, self.name),
+                figure,
+                larder,
+                reference: Vec::new(),
+                bound: None,
+                goal: None,
+            };
+            for (other, other_costs) in sides.iter().zip(costs).filter(|(side, _)| !side.is_own) {
+                let mut row = row("s", figures(own_costs, |it| it.seconds));
+                row.case += &format!(", against {}", other.name);
+                row.reference = figures(other_costs, |it| it.seconds);
+                rows.push(row);
+            }
+            rows.push(row("s more until stored", figures(own_costs, |it| it.lag)));
+            rows.push(row("requests", figures(own_costs, |it| it.requests)));
+        }
+        rows
     }
 }
 
@@ -202,13 +251,18 @@ fn run_script(script: &str, directory: &Path, inputs: &Path) -> Result<()> {
     Ok(())
 }
 
-fn wait_until_quiet(proxy: &StoreProxy) -> Result<()> {
-    loop {
-        proxy.reset()?;
-        std::thread::park_timeout(QUIET_TIME);
+/// Returns for how long the store has still had requests.
+fn wait_until_quiet(proxy: &StoreProxy) -> Result<Duration> {
+    let clock = Clock::system();
+    let mut requests = proxy.traffic()?.requests;
+    let mut busy_until = Duration::ZERO;
+    while clock.elapsed() < busy_until + QUIET_TIME {
+        std::thread::park_timeout(POLL_INTERVAL);
         let traffic = proxy.traffic()?;
-        if traffic.requests + traffic.in_flight == 0 {
-            return Ok(());
+        if traffic.requests > requests || traffic.in_flight > 0 {
+            requests = traffic.requests;
+            busy_until = clock.elapsed();
         }
     }
+    Ok(busy_until)
 }

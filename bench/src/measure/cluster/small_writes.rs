@@ -64,7 +64,16 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
             let home = folder.path().join(format!("{count}-{at}"));
             let uri = format!("s3://{BUCKET}/{count}-{at}");
             let plan = Plan { larder: PathBuf::from(program), ..plan.clone() };
-            Ok(Side { name, nodes: start_nodes(&plan, &home, (&uri, &store), count, &[])? })
+            Ok(Side {
+                name,
+                nodes: start_nodes(
+                    &plan,
+                    &home,
+                    (&uri, &store),
+                    count,
+                    LaunchOptions::writable(BUCKET),
+                )?,
+            })
         };
         let sides = plan.builds().enumerate().map(start).collect::<Result<Vec<_>>>()?;
         for operation in OPERATIONS {
@@ -88,11 +97,10 @@ pub(super) fn start_nodes(
     home: &Path,
     (uri, store): (&str, &Store),
     count: usize,
-    flags: &[String],
+    options: LaunchOptions,
 ) -> Result<Vec<Larder>> {
     fs::create_dir_all(home)?;
-    let mut options = LaunchOptions { has_fuse: true, ..LaunchOptions::writable(BUCKET) };
-    options.arguments.extend_from_slice(flags);
+    let options = LaunchOptions { has_fuse: true, ..options };
     if count > 1 {
         let store = Some(store.clone());
         return Ok(Cluster::start_on(plan, home, (uri, store), vec![options; count])?.nodes);
