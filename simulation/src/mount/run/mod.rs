@@ -365,6 +365,8 @@ impl Run {
             return Ok(());
         }
         let data = content.map(Content::bytes);
+        let stays_removed =
+            self.model.is_shared && data.is_none() && self.cluster.store.get(name).is_some();
         let had_bytes = self.cluster.store.get(name).is_some_and(|it| !it.0.is_empty());
         if is_at_store {
             self.cluster.store.set(name, data.clone());
@@ -378,7 +380,7 @@ impl Run {
             self.cluster.run(other.change_on_client(name, content)).expect("the store works");
         }
         // The last close wins, if it does not build on what the other writer has replaced.
-        if let Some(file) = file.filter(|it| self.model.files[*it].is_rewrite) {
+        if let Some(file) = file.filter(|it| self.model.files[*it].is_rewrite && !stays_removed) {
             self.model.files[file].rival = Some(data);
             return Ok(());
         }
@@ -435,7 +437,9 @@ impl Run {
         let File { data, began_empty, .. } = self.model.files[file].clone();
         let creates = is_free && !self.cluster.nodes[0].is_shared();
         match closed {
-            Ok(_) if creates || began_empty => self.model.replace(name, Some(data), None),
+            Ok(_) if creates || (began_empty && !is_free) => {
+                self.model.replace(name, Some(data), None)
+            }
             Err(error) if !creates && error.kind() == ErrorKind::Stale => {}
             closed => return Err(format!("the close of the former {name} gives {closed:?}")),
         }
