@@ -121,6 +121,9 @@ class History:
         if event.error == "ESTALE" and event.name == "read":
             # The bytes of an open file are in the memory of its node.
             return any(event.begin < it.end and it.begin < event.end for it in crashes)
+        if event.error == "ESTALE" and event.name == "rewrite":
+            # Its file was removed while it was open. A failed write has no end.
+            return any(it.wrote == ABSENT and event.begin < it.end and it.begin < event.begin + CATCH_UP_S for it in writes)
         if event.error == "disconnected":
             return any(event.begin < it.end and it.begin < event.begin + 60 for it in crashes)
         if event.error == "EIO" and event.name == "rename":
