@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A store behind TLS."""
 
+import contextlib
 import socket
 import subprocess
 
@@ -56,9 +57,16 @@ def tls(origin, tmp_path):
     (folder / "names").write_text("subjectAltName=IP:127.0.0.1\nbasicConstraints=CA:FALSE\n")
     openssl(folder, "x509", "-req", "-in", "server.csr", "-CA", "good.pem", "-CAkey", "good.key",
             "-CAcreateserial", "-days", "2", "-out", "server.pem", "-extfile", "names")
+    with served(folder, origin.url) as endpoint:
+        yield folder, endpoint
+
+
+@contextlib.contextmanager
+def served(folder, origin_url):
+    """Serves a store with `server.pem` and `server.key` of `folder`, and yields its address."""
     port = free_port()
     config = folder / "nginx.conf"
-    config.write_text(NGINX.format(folder=folder, port=port, origin=origin.url))
+    config.write_text(NGINX.format(folder=folder, port=port, origin=origin_url))
     server = subprocess.Popen(["nginx", "-e", folder / "error.log", "-c", config])
 
     def is_listening():
@@ -68,7 +76,7 @@ def tls(origin, tmp_path):
 
     try:
         until(is_listening)
-        yield folder, f"https://127.0.0.1:{port}"
+        yield f"https://127.0.0.1:{port}"
     finally:
         server.terminate()
         server.wait(WAIT_S)

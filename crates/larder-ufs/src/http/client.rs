@@ -276,8 +276,8 @@ impl StoreHttpClient {
             }
             if let Some(refused) = tls::certificate_error(current) {
                 return Error::unavailable(format!(
-                    "the certificate of {server} is not trusted ({refused}); add its CA with \
-                     ca_file or AWS_CA_BUNDLE"
+                    "the certificate of {server} is not trusted ({refused}); name it or its CA \
+                     in ca_file or AWS_CA_BUNDLE"
                 ))
                 .with_source(error);
             }

@@ -5,7 +5,7 @@
 //! - `client`: a client with a mount's settings, which sends a request and returns the response
 //! - `authenticate`: signs a request, and repeats it with renewed credentials; `replay`: its body
 //! - `proxy`: opens direct and proxied connections; `connection`: an open one; `tls`: trusted
-//!   certificate authorities
+//!   certificate authorities; `verifier`: checks a server's certificate
 //! - `addresses`: chooses among the addresses of a host
 //! - `outgoing`: request bodies; `source`: upload streams of known length; `expect`: `Expect:
 //!   100-continue` for large bodies
@@ -34,6 +34,7 @@ mod replay;
 mod source;
 mod stall;
 mod tls;
+mod verifier;
 mod web;
 
 pub(crate) use client::{HttpClientSettings, SLOW_RESPONSE_TIMEOUT, StoreHttpClient};

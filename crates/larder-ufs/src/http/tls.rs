@@ -7,52 +7,62 @@ use larder_core::{Error, Result};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
+use super::verifier::{TrustedCertificates, is_about_issuer};
+
 /// Builds the TLS client configuration. Missing system certificates are not an error: plain HTTP
 /// needs none, and HTTPS then fails with a clear error from rustls.
 /// Fails with `Invalid` if `ca_file` cannot be read or holds no valid certificate.
 pub fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    let (_, ignored) =
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let mut trusted = rustls_native_certs::load_native_certs().certs;
+    let (_, ignored) = roots.add_parsable_certificates(trusted.iter().cloned());
     if ignored > 0 {
         tracing::debug!(ignored, "some system certificates could not be read");
     }
     if let Some(path) = ca_file {
-        add_file(&mut roots, path)?;
+        trusted.extend(add_file(&mut roots, path)?);
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::internal("failed to initialize TLS").with_source(error))?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    let verifier = TrustedCertificates::new(roots, trusted, &provider);
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    Ok(builder.with_no_client_auth())
 }
 
 /// Returns the reason if `error` is a certificate validation failure. I/O errors do not expose
 /// their inner error as `source`, so they are unwrapped explicitly.
 pub(super) fn certificate_error(error: &(dyn StdError + 'static)) -> Option<String> {
     if let Some(rustls::Error::InvalidCertificate(what)) = error.downcast_ref() {
-        return Some(what.to_string());
+        let is_untrusted = is_about_issuer(what);
+        return Some(if is_untrusted {
+            "its issuer is not trusted".into()
+        } else {
+            what.to_string()
+        });
     }
     let inner = error.downcast_ref::<std::io::Error>()?.get_ref()?;
     certificate_error(inner)
 }
 
-fn add_file(roots: &mut RootCertStore, path: &Path) -> Result<()> {
+/// Adds the certificates of a PEM file to `roots`, and returns them.
+fn add_file(roots: &mut RootCertStore, path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let shown = path.display();
     let wrong = |what: &str| Error::invalid(format!("the CA file {shown} {what}"));
     let certificates = CertificateDer::pem_file_iter(path)
         .map_err(|error| wrong("can't be read").with_source(error))?;
-    let mut count = 0;
+    let mut added = Vec::new();
     for certificate in certificates {
         let certificate =
             certificate.map_err(|error| wrong("is not a PEM file").with_source(error))?;
         roots
-            .add(certificate)
+            .add(certificate.clone())
             .map_err(|error| wrong("contains an invalid certificate").with_source(error))?;
-        count += 1;
+        added.push(certificate);
     }
-    if count == 0 {
+    if added.is_empty() {
         return Err(wrong("contains no certificate; provide a PEM file with at least one"));
     }
-    Ok(())
+    Ok(added)
 }
