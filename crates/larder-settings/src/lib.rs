@@ -6,9 +6,11 @@
 //! flags and the order of their layers belong to the binary.
 
 mod describe;
+mod duration;
 mod suggest;
 mod value;
 
 pub use describe::{Field, Section, Shape};
+pub use duration::HumanDuration;
 pub use suggest::nearest;
-pub use value::{FromStrVisitor, HumanDuration, SettingType};
+pub use value::{FromStrVisitor, SettingType};

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The types that settings can have.
 
-use std::{
-    collections::BTreeMap, fmt, marker::PhantomData, path::PathBuf, str::FromStr, time::Duration,
-};
+use std::{collections::BTreeMap, fmt, marker::PhantomData, path::PathBuf, str::FromStr};
 
 use larder_core::{ByteSize, Error, Priority};
 use serde::de::{self, DeserializeOwned};
+
+use crate::HumanDuration;
 
 /// A type that a setting of the section `S` can have. The parameter lets the crate that declares a
 /// section implement this for a type of another crate.
@@ -52,34 +52,6 @@ setting_types! {
     BTreeMap<String, String> => "table of strings",
     ByteSize => "size",
     Priority => "`low`, `normal` or `high`",
-}
-
-/// A duration: `60s`, `5m`, `1h`, `2d`, `250ms`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HumanDuration(pub Duration);
-
-/// Duration units and their length in milliseconds.
-const UNITS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-
-impl FromStr for HumanDuration {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = || {
-            Error::invalid(format!(
-                "'{text}' is not a duration; expected a whole number with a unit, such as 250ms, \
-                 60s, 5m, 1h or 2d"
-            ))
-        };
-        let trimmed = text.trim();
-        let digits = trimmed.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-        let (number, unit) = trimmed.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        let known = UNITS.iter().find(|(name, _)| *name == unit.trim());
-        let millis = number.checked_mul(known.ok_or_else(wrong)?.1).ok_or_else(wrong)?;
-        Ok(Self(Duration::from_millis(millis)))
-    }
 }
 
 /// Deserializes a string through `FromStr`, preserving that implementation's error message.
