@@ -25,7 +25,7 @@ use rustix::{
     process::{getgid, getuid},
 };
 
-use crate::mountpoint::SUBTYPE;
+use crate::{View, mountpoint::SUBTYPE};
 
 /// `FUSE_DEV_IOC_BACKING_CLOSE` in the kernel's `linux/fuse.h`.
 const BACKING_CLOSE: Opcode = opcode::write::<u32>(229, 2);
@@ -66,10 +66,10 @@ pub(crate) struct Device(pub(crate) OwnedFd);
 
 impl Device {
     /// Mounts on `point`, directly if this process may, and otherwise through fusermount3.
-    pub(crate) fn mount(point: &Path, options: MountOptions) -> Result<Self> {
-        let mounted = match mount_directly(point, options) {
+    pub(crate) fn mount(point: &Path, options: MountOptions, view: &View) -> Result<Self> {
+        let mounted = match mount_directly(point, options, view) {
             Err(denied) if denied.kind() == io::ErrorKind::PermissionDenied => {
-                mount_with_fusermount(point, options).map_err(|error| match error.kind() {
+                mount_with_fusermount(point, options, view).map_err(|error| match error.kind() {
                     io::ErrorKind::NotFound => denied,
                     _ => error,
                 })
@@ -111,26 +111,33 @@ impl AsFd for Device {
     }
 }
 
-fn mount_directly(point: &Path, options: MountOptions) -> io::Result<OwnedFd> {
+fn mount_directly(point: &Path, options: MountOptions, view: &View) -> io::Result<OwnedFd> {
     let device = File::options().read(true).write(true).open("/dev/fuse")?;
     let (fd, user, group) = (device.as_raw_fd(), getuid().as_raw(), getgid().as_raw());
     let driver = options.for_driver();
     let data = format!("fd={fd},rootmode=40000,user_id={user},group_id={group},{driver}");
     let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
     flags.set(MountFlags::RDONLY, !options.is_writable);
-    mount(SUBTYPE, point, "fuse", flags, CString::new(data)?.as_c_str())?;
+    flags.set(MountFlags::NOEXEC, view.is_noexec);
+    mount(view.source(), point, "fuse", flags, CString::new(data)?.as_c_str())?;
     Ok(device.into())
 }
 
 /// Makes the mount at `point` writable. This needs privilege, and fusermount3 does not offer it.
 pub(crate) fn remount_writable(point: &Path) -> io::Result<()> {
-    Ok(mount_remount(point, MountFlags::NOSUID | MountFlags::NODEV, "")?)
+    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+    let is_noexec =
+        crate::mountinfo::mounted_at(point).ok().flatten().is_some_and(|it| it.is_noexec);
+    flags.set(MountFlags::NOEXEC, is_noexec);
+    Ok(mount_remount(point, flags, "")?)
 }
 
 /// Runs fusermount3, which sends the device over the socket that `_FUSE_COMMFD` names.
-fn mount_with_fusermount(point: &Path, options: MountOptions) -> io::Result<OwnedFd> {
+fn mount_with_fusermount(point: &Path, options: MountOptions, view: &View) -> io::Result<OwnedFd> {
     let (ours, theirs) = UnixStream::pair()?;
-    let options = format!("{},fsname={SUBTYPE}", options.to_text());
+    let source = view.source().replace('\\', r"\\").replace(',', r"\,");
+    let noexec = if view.is_noexec { ",noexec" } else { "" };
+    let options = format!("{}{noexec},fsname={source}", options.to_text());
     let mut command = Command::new("fusermount3");
     command.args(["-o", &options, "--"]).arg(point);
     let output = command.env("_FUSE_COMMFD", "0").stdin(OwnedFd::from(theirs)).output()?;

@@ -106,7 +106,7 @@ impl FuseFrontEnd {
     ) -> Result<Self> {
         let mountpoint = mountpoint::prepare(mountpoint)?;
         let builder = ServerBuilder { settings, filesystem, runtime };
-        let device = Arc::new(Device::mount(&mountpoint, builder.options())?);
+        let device = Arc::new(Device::mount(&mountpoint, builder.options(), &settings.view)?);
         let Some(line) = mountpoint::mounted_at(&mountpoint)? else {
             let shown = mountpoint.display();
             return Err(Error::unavailable(format!("{shown} was unmounted during startup")));
@@ -198,6 +198,9 @@ impl FuseFrontEnd {
         (journal, records): (&MountJournal, &mut Records),
     ) -> Result<Self> {
         record.check_options(builder.options())?;
+        if mount.line.source != builder.settings.view.source() {
+            return Err(Error::unsupported(format!("it shows {}", mount.line.source)));
+        }
         let is_drained = slot.counter() == DRAINED;
         if !is_drained && !offers_resend(&record.init) {
             return Err(Error::unsupported(

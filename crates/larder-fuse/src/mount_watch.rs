@@ -4,12 +4,18 @@
 use std::{
     path::{Path, PathBuf},
     sync::Weak,
+    time::Duration,
 };
+
+use larder_core::Clock;
 
 use crate::{
     device::Device,
     mountinfo::{covering, mount_table},
 };
+
+/// Interval between checks for the end of a mount.
+const END_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle to a FUSE mount that does not keep it alive.
 #[derive(Debug, Clone)]
@@ -39,7 +45,7 @@ impl MountWatch {
 
     /// Returns why the mount is lost, or `None` if it is not.
     pub fn loss(&self) -> Option<MountLoss> {
-        let is_connected = self.device.upgrade().is_some_and(|device| device.is_connected());
+        let is_connected = self.is_connected();
         // This fails only for lack of descriptors or memory, which says nothing about the mount.
         let table = mount_table().ok()?;
         // The topmost is last, if the mount is bound onto itself.
@@ -49,5 +55,16 @@ impl MountWatch {
             Some(_) if !is_connected => Some(MountLoss::Aborted),
             Some(own) => covering(&table, own).map(|it| MountLoss::Covered(it.point.clone())),
         }
+    }
+
+    /// Waits until the file system is unmounted everywhere, and its last file is closed.
+    pub async fn wait_for_end(&self) {
+        while self.is_connected() {
+            Clock::system().sleep(END_INTERVAL).await;
+        }
+    }
+
+    fn is_connected(&self) -> bool {
+        self.device.upgrade().is_some_and(|device| device.is_connected())
     }
 }

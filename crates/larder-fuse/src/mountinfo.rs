@@ -27,6 +27,10 @@ pub struct MountLine {
     pub(crate) device: String,
     /// The file system type, for example `fuse.larder`.
     pub kind: String,
+    /// The name that `df` shows.
+    pub(crate) source: String,
+    /// Whether the kernel refuses to run programs from it.
+    pub(crate) is_noexec: bool,
     /// Whether both the mount and its file system are `rw`.
     pub is_writable: bool,
     /// Whether the directory that is bound here has lost its name, so that the kernel refuses to
@@ -99,7 +103,9 @@ pub fn parse_mount_table(text: &[u8]) -> Vec<MountLine> {
         let is_shared = tags.any(|tag| tag.starts_with(b"shared:"));
         let mut fields = fields.skip_while(|field| *field != b"-");
         let kind = fields.nth(1)?;
-        let is_writable = options.starts_with(b"rw") && fields.nth(1)?.starts_with(b"rw");
+        let source = unescape(fields.next()?).to_string_lossy().into_owned();
+        let is_writable = options.starts_with(b"rw") && fields.next()?.starts_with(b"rw");
+        let is_noexec = options.split(|&byte| byte == b',').any(|it| it == b"noexec");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let (device, kind) = (text(device), text(kind));
         Some(MountLine {
@@ -109,6 +115,8 @@ pub fn parse_mount_table(text: &[u8]) -> Vec<MountLine> {
             root,
             device,
             kind,
+            source,
+            is_noexec,
             is_writable,
             is_deleted,
             is_shared,
@@ -173,6 +181,8 @@ mod tests {
             point: "/mnt/a b\\".into(),
             device: "0:51".into(),
             kind: "fuse.larder".into(),
+            source: "larder".into(),
+            is_noexec: false,
             is_writable: false,
             is_deleted: false,
             is_shared: false,

@@ -2,7 +2,7 @@
 //! Validates the mount point, removes dead mounts from it, and unmounts.
 //!
 //! A dead Larder mount, whose process was killed, is unmounted. Any other mount is left alone and
-//! reported.
+//! reported, except the trigger of an automounter, which is there to be mounted on.
 //!
 //! `/proc/self/mountinfo` is read before the directory is accessed, because a system call on a
 //! mount fails if its server has exited, and never returns if the server hangs. To test the server,
@@ -55,6 +55,9 @@ pub(crate) fn prepare(directory: &Path) -> Result<PathBuf> {
     let absolute = absolute(directory)?;
     for _ in 0..DEAD_MOUNTS_MAX {
         let Some(line) = mounted_at(&absolute)? else { return check_directory(&absolute) };
+        if line.kind == "autofs" {
+            return Ok(absolute);
+        }
         remove_dead(&absolute, &line)?;
     }
     Err(Error::unavailable(format!(
@@ -148,7 +151,7 @@ fn check_fuse() -> Result<()> {
 
 /// Returns the absolute path with symlinks resolved. The last component is not accessed if it is a
 /// mount point, because that fails for a dead mount.
-pub(crate) fn absolute(directory: &Path) -> Result<PathBuf> {
+pub fn absolute(directory: &Path) -> Result<PathBuf> {
     let shown = directory.display();
     let describe = |error: io::Error| explain(directory, error);
     let absolute = path::absolute(directory).map_err(describe)?;

@@ -3,7 +3,7 @@
 
 use std::{num::NonZeroU16, path::PathBuf, sync::Arc};
 
-use larder_core::{MachineSize, Owners};
+use larder_core::{MachineSize, MountName, Owners};
 use larder_locks::LockService;
 use larder_vfs::WriteBackPolicy;
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,9 @@ pub struct Settings {
     pub owners: Owners,
     /// The mount that holds the trash. Defaults to the writable mount, if there is exactly one.
     pub trash: Option<String>,
+    /// How the file system appears on this machine.
+    #[serde(skip)]
+    pub view: View,
     /// The directory where written files are staged until they are uploaded. If unset, no mount is
     /// writable.
     #[serde(skip)]
@@ -55,6 +58,27 @@ pub struct Settings {
     pub write_back: Option<Arc<dyn WriteBackPolicy>>,
 }
 
+/// The options that mount(8) has for any file system, and that are fixed while it is mounted.
+#[derive(Debug, Clone, Default)]
+pub struct View {
+    /// The mount whose files are at the mount point. Without one, each mount is a directory there.
+    pub root: Option<MountName>,
+    /// The name that `df` shows. `mount -a` compares it with the first field in fstab.
+    pub source: Option<String>,
+    /// The owner of files that record none.
+    pub uid: Option<u32>,
+    /// The group of files that record none.
+    pub gid: Option<u32>,
+    /// Whether the kernel refuses to run programs from the file system.
+    pub is_noexec: bool,
+}
+
+impl View {
+    pub(crate) fn source(&self) -> &str {
+        self.source.as_deref().unwrap_or(crate::mountpoint::SUBTYPE)
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         let machine = MachineSize::current();
@@ -68,6 +92,7 @@ impl Default for Settings {
             metadata: false,
             owners: Owners::Larder,
             trash: None,
+            view: View::default(),
             staging: None,
             keep_free_percent: 0,
             starts_read_only: false,

@@ -6,8 +6,9 @@
 //! decisions about freshness, placement or data caching, and never contacts a store directly.
 //!
 //! # Semantics
-//! - The root lists the mounts. Each mount contains the directories and files that
-//!   [`larder_client::directory`] derives from keys. Writes to a read-only mount fail with `EROFS`.
+//! - The root lists the mounts, or is one of them. Each mount contains the directories and files
+//!   that [`larder_client::directory`] derives from keys. Writes to a read-only mount fail with
+//!   `EROFS`.
 //! - **An inode is one version of one file.** An overwritten object gets a new inode, exactly as if
 //!   a file had been renamed over the old one. The kernel's page cache is per inode, so it never
 //!   mixes two versions and is kept across opens without revalidation. Inode numbers are hashes of

@@ -22,7 +22,7 @@ use larder_staging::{
 use parking_lot::Mutex;
 
 use crate::{
-    inodes::{Inode, Link},
+    inodes::{Inode, Link, ROOT},
     vfs::Vfs,
 };
 
@@ -105,6 +105,7 @@ impl Vfs {
         }
         self.versions.apply_change(&directory::root(mount.clone()));
         numbers.iter().for_each(|number| _ = self.caches.kernel.expire_attributes(*number));
+        self.caches.kernel.expire_attributes(ROOT);
         self.caches.prune(&numbers);
         self.names.write_probe.known.forget(mount);
         !numbers.is_empty()

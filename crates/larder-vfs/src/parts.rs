@@ -4,7 +4,7 @@
 use std::{fmt::Debug, path::PathBuf, sync::Arc, time::SystemTime};
 
 use larder_client::Filesystem;
-use larder_core::{Owners, Result};
+use larder_core::{MountName, Owners, Result};
 use larder_locks::LockService;
 use larder_staging::{Drafts, Staging, mount_journal::MountJournal};
 use tokio::runtime;
@@ -30,6 +30,12 @@ pub struct VfsParts {
     pub kernel: Arc<dyn Kernel>,
     /// Records what the next process needs to adopt the mount.
     pub journal: MountJournal,
+    /// The mount whose files are in the root directory. Without one, the root lists the mounts.
+    pub root: Option<MountName>,
+    /// The owner of files that record none. Defaults to the user of this process.
+    pub uid: Option<u32>,
+    /// The group of files that record none. Defaults to the group of this process.
+    pub gid: Option<u32>,
     /// The mount's device, as `major:minor`.
     pub device: String,
     /// Whether the kernel's mount is `rw`.

@@ -195,6 +195,7 @@ impl KeyMounts {
             starts_read_only: false,
             key: Some(key_of(name).into()),
             is_id_mappable: name.ends_with(ID_MAPPABLE),
+            view: larder_fuse::View::default(),
             ..settings.clone()
         };
         let point = self.mountpoint(name);

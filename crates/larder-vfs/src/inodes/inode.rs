@@ -63,7 +63,7 @@ impl InodeKind {
 /// The object that an inode number refers to.
 #[derive(Debug, Clone)]
 pub(crate) enum Inode {
-    /// The root directory, which lists the mounts.
+    /// The directory that lists the mounts.
     Root,
     /// A mount or a directory in it; the key is empty or ends with a slash.
     Directory(Path),

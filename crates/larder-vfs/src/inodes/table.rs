@@ -55,6 +55,8 @@ const BUDGET_DIVISOR: u64 = 2;
 #[derive(Debug)]
 pub(crate) struct InodeTable {
     journal: MountJournal,
+    /// The inode with the number [`ROOT`]. The kernel never forgets it, so no shard has it.
+    root: Arc<Inode>,
     shards: Box<[Mutex<HashMap<u64, InodeEntry>>]>,
     /// Maps the hash of a rebound inode to the number that the kernel uses for it.
     aliases: RwLock<HashMap<u64, (u64, Slot)>>,
@@ -171,6 +173,16 @@ impl InodeTable {
         Self { journal, ..Self::with_limit(count_max) }
     }
 
+    /// Makes `root` the inode at the mount point.
+    pub(crate) fn with_root(self, root: Inode) -> Self {
+        Self { root: Arc::new(root), ..self }
+    }
+
+    /// Returns whether `number` is the directory whose entries are the mounts.
+    pub(crate) fn lists_mounts(&self, number: u64) -> bool {
+        number == ROOT && matches!(*self.root, Inode::Root)
+    }
+
     /// Restores the entries of a previous process.
     pub(crate) fn restore(&self, records: &mut Records, drafts: &RestoredDrafts) -> Result<()> {
         let mut retired = Vec::new();
@@ -204,7 +216,8 @@ impl InodeTable {
         let count_max = usize::try_from(count_max).unwrap_or(usize::MAX);
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
         let (journal, aliases, count, insertions, prune_cursor) = Default::default();
-        Self { journal, shards, aliases, count_max, count, insertions, prune_cursor }
+        let root = Arc::new(Inode::Root);
+        Self { journal, root, shards, aliases, count_max, count, insertions, prune_cursor }
     }
 
     /// Returns the inode with this number, if the kernel references it.
@@ -220,7 +233,7 @@ impl InodeTable {
 
     pub(crate) fn get_with_link(&self, number: u64) -> Option<(Arc<Inode>, Link)> {
         if number == ROOT {
-            return Some((Arc::new(Inode::Root), Link::Named));
+            return Some((Arc::clone(&self.root), Link::Named));
         }
         self.shard(number).get(&number).map(|entry| (Arc::clone(&entry.inode), entry.link()))
     }
@@ -261,6 +274,9 @@ impl InodeTable {
 
     /// Returns the number that the kernel uses, or would use, for `inode`.
     pub(crate) fn number(&self, inode: &Inode) -> u64 {
+        if inode.is_same(&self.root) {
+            return ROOT;
+        }
         let number = inode.number();
         if matches!(inode, Inode::Draft(_)) {
             return number;

@@ -17,7 +17,7 @@ use crate::{
     context::MountContext,
     coordinator::Coordinator,
     directories::Directories,
-    inodes::{AttributeDefaults, Inode, InodeKind, InodeTable, Link, ROOT, child_path},
+    inodes::{AttributeDefaults, Inode, InodeKind, InodeTable, Link, child_path},
     parts::VfsParts,
     refusal::{Refusal, forgotten, read_only, too_long, unmounted},
     rename_locks::RenameLocks,
@@ -83,10 +83,11 @@ impl Names {
     ) -> Result<Arc<Self>> {
         let VfsParts { filesystem, journal, kernel, .. } = parts;
         let inodes = InodeTable::new(filesystem.budget(), journal.clone(), kernel.supports_prune());
+        let root = parts.root.clone().map(directory::root).map_or(Inode::Root, Inode::Directory);
         let defaults = AttributeDefaults {
             mounted: parts.mounted.unwrap_or_else(|| context.now()),
-            uid: rustix::process::geteuid().as_raw(),
-            gid: rustix::process::getegid().as_raw(),
+            uid: parts.uid.unwrap_or_else(|| rustix::process::geteuid().as_raw()),
+            gid: parts.gid.unwrap_or_else(|| rustix::process::getegid().as_raw()),
             is_writable: parts.is_writable.into(),
         };
         let drafts = parts.drafts()?;
@@ -101,7 +102,7 @@ impl Names {
             context: Arc::clone(context),
             namespace: Arc::clone(namespace),
             coordinator: Arc::clone(coordinator),
-            inodes: Arc::new(inodes),
+            inodes: Arc::new(inodes.with_root(root)),
             defaults,
             drafts,
             directories: Arc::new(directories),
@@ -193,7 +194,7 @@ impl Names {
     /// If `name` is a per-user trash directory at the mount point (`.Trash-UID`, as specified by
     /// freedesktop.org), returns the directory that actually holds it.
     pub(crate) fn trash_of(&self, name: &EntryName) -> Option<Path> {
-        let in_root = name.name.to_str().filter(|_| name.parent == ROOT)?;
+        let in_root = name.name.to_str().filter(|_| self.inodes.lists_mounts(name.parent))?;
         in_root.strip_prefix(".Trash-")?.parse::<u32>().ok()?;
         let mounts = self.namespace.filesystem.mounts();
         let is_candidate = |name: &str| self.trash.as_ref().is_none_or(|trash| trash == name);

@@ -11,7 +11,7 @@ use super::bulk::BulkChanges;
 use crate::{
     context::MountContext,
     foundation::Foundation,
-    inodes::{Inode, ROOT, child_path},
+    inodes::{Inode, child_path},
     kernel_caches::{KernelCaches, SystemCall},
     names::{EntryLocation, EntryName, Names},
     request::{current_caller, current_grant, with_grant},
@@ -96,7 +96,7 @@ impl Resolver {
         self: &Arc<Self>,
         name: &EntryName,
     ) -> Result<ResolvedEntry> {
-        if name.parent == ROOT
+        if self.names.inodes.lists_mounts(name.parent)
             && let Ok(mount) = MountName::from_user_input(&name.name.to_string_lossy())
         {
             self.namespace.filesystem.discover(mount.as_str()).await?;
