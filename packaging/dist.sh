@@ -127,6 +127,9 @@ check_symbol_versions() {
 lay_out() {
     local share=$tree/usr/share
     install -D -m 644 -t "$tree/usr/lib/systemd/system" packaging/systemd/*
+    mkdir -p "$tree/usr/sbin"
+    ln -s ../bin/larder "$tree/usr/sbin/mount.larder"
+    ln -s ../bin/larder "$tree/usr/sbin/umount.larder"
     install -D -m 644 -t "$share/larder" packaging/larder.toml packaging/monitoring/*
     install -D -m 644 -t "$share/doc/larder" LICENSE packaging/copyright docs/*.md
     gzip -9n <CHANGELOG.md >"$share/doc/larder/NEWS.gz"

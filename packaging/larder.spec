@@ -26,6 +26,8 @@ mv "%{buildroot}/usr/share/zsh/vendor-completions" "%{buildroot}/usr/share/zsh/s
 %config(noreplace) /etc/needrestart/conf.d/larder.conf
 /usr/bin/larder
 /usr/lib/systemd/system/*
+/usr/sbin/mount.larder
+/usr/sbin/umount.larder
 /usr/share/bash-completion/completions/*
 /usr/share/doc/larder
 /usr/share/fish/vendor_completions.d/*

@@ -67,6 +67,7 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 /// A connection to a running Larder process.
 pub struct ControlClient {
     sender: SendRequest<Body>,
+    pid: Option<u32>,
 }
 
 impl ControlClient {
@@ -86,12 +87,18 @@ impl ControlClient {
                 }
                 _ => not_running(&socket, &error.to_string()),
             })?;
+        let pid = stream.peer_cred().ok().and_then(|it| u32::try_from(it.pid()?).ok());
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) =
             handshake.map_err(|error| not_running(&socket, &error.to_string()))?;
         // Its result is ignored: a connection error is also returned by the request.
         spawn_service(connection);
-        Ok(Self { sender })
+        Ok(Self { sender, pid: pid.filter(|it| *it != 0) })
+    }
+
+    /// Returns the server's PID as this process sees it, or `None` if a PID namespace hides it.
+    pub fn pid(&self) -> Option<u32> {
+        self.pid
     }
 
     /// Sends a GET request and parses the JSON response.

@@ -16,6 +16,9 @@ pub struct FrontEndAddress {
     pub face: String,
     /// A URL or a directory.
     pub address: String,
+    /// For `fuse`: the mount whose files are in the directory, if that does not list all mounts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root: Option<larder_core::MountName>,
 }
 
 /// The status of a process, as returned by `/api/v1/status` and `larder status --json`.
@@ -62,4 +65,12 @@ pub struct StatusDocument {
     /// The requests on this node that are waiting.
     #[serde(default)]
     pub waiting_requests: WaitingRequests,
+}
+
+impl StatusDocument {
+    /// Returns the FUSE mount point, if there is one.
+    pub fn mount_point(&self) -> Option<larder_core::MountPoint> {
+        let fuse = self.faces.iter().find(|it| it.face == "fuse")?;
+        Some(larder_core::MountPoint { path: fuse.address.clone().into(), root: fuse.root.clone() })
+    }
 }

@@ -1,13 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Command-line definition. The doc comments become the `--help` text and the man pages.
 
-use std::path::PathBuf;
+use std::{ffi::OsString, path::PathBuf};
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::{
-    config::ConfigSource, help, job_arguments::JobArgs, max_delete::MaxDelete,
+    config::ConfigSource,
+    help,
+    job_arguments::JobArgs,
+    max_delete::MaxDelete,
     override_arguments::Overrides,
+    server_arguments::{StopArgs, Up},
 };
 
 /// A decentralized cache and data access layer for object stores and file systems.
@@ -29,7 +33,7 @@ pub(crate) struct GlobalArgs {
     /// Configuration file [default: ~/.config/larder/larder.toml, if it exists].
     #[arg(long, global = true, value_name = "FILE", env = "LARDER_CONFIG")]
     pub(crate) config: Option<PathBuf>,
-    /// State directory [default: ~/.local/state/larder].
+    /// State directory, or a directory of `larder mount` [default: ~/.local/state/larder].
     #[arg(long, global = true, value_name = "DIR", env = "LARDER_STATE")]
     pub(crate) state: Option<PathBuf>,
     /// Log level (error, warn, info, debug, trace) or filter.
@@ -45,8 +49,9 @@ pub(crate) struct GlobalArgs {
 pub(crate) enum Command {
     /// Start the server.
     ///
-    /// Serves the mounts over S3, HTTP and FUSE until it receives SIGTERM or SIGINT.
-    Up(Up),
+    /// Serves the mounts over S3, HTTP and FUSE until `larder stop`, SIGTERM or SIGINT.
+    Up(Box<Up>),
+    Stop(StopArgs),
     /// Show who holds and waits for locks and names, on all nodes.
     ///
     /// Lists the flock and fcntl locks of the programs on a cluster's FUSE mounts, and the names
@@ -169,9 +174,7 @@ pub(crate) enum Command {
     ///
     /// Also finds files that are inconsistent with others in their directory.
     Check(Load),
-    /// Add, change, remove and list mounts while Larder runs.
-    #[command(subcommand)]
-    Mount(crate::mount_arguments::MountCommand),
+    Mount(crate::mount_arguments::MountArgs),
     /// Manage named access keys and their policies.
     #[command(subcommand)]
     Keys(crate::key_arguments::KeysCommand),
@@ -203,26 +206,6 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "directory")]
         markdown: bool,
     },
-}
-
-/// Arguments of `up`.
-#[derive(Debug, Args)]
-pub(crate) struct Up {
-    #[command(flatten)]
-    pub(crate) overrides: Overrides,
-    /// Create the FUSE mount point and make it immutable, so that nothing can write to it while it
-    /// is unmounted. Requires root; undo with `chattr -i DIR`.
-    #[arg(long)]
-    pub(crate) mark_mountpoint: bool,
-    /// On SIGTERM, leave the FUSE mount with `larder csi` or `larder keep` for the next server,
-    /// which may run in another container. Unmounts if neither is running within 15 seconds.
-    #[arg(long)]
-    pub(crate) keep_mount: bool,
-    #[command(flatten)]
-    pub(crate) kubernetes: crate::up::KubernetesArgs,
-    /// Only check that this command could replace the running server, which is described in JSON.
-    #[arg(long, hide = true)]
-    pub(crate) preflight: Option<String>,
 }
 
 /// Arguments of commands that take a single Larder path.
@@ -463,10 +446,10 @@ pub(crate) fn manual() -> clap::Command {
     help::for_manual(Arguments::command())
 }
 
-/// Parses the arguments of this process. `Err` comes from clap and carries the help, the version or
+/// Parses a command line. `Err` comes from clap and carries the help, the version or
 /// a usage error.
-pub(crate) fn parse() -> Result<(Arguments, ArgSources), clap::Error> {
-    let matches = help::for_terminal(Arguments::command()).try_get_matches()?;
+pub(crate) fn parse(words: Vec<OsString>) -> Result<(Arguments, ArgSources), clap::Error> {
+    let matches = help::for_terminal(Arguments::command()).try_get_matches_from(words)?;
     let arguments = Arguments::from_arg_matches(&matches)?;
     Ok((arguments, ArgSources(matches)))
 }

@@ -8,17 +8,22 @@ use std::{
 };
 
 use larder_control::socket_path;
-use larder_core::{ByteSize, Error, Result};
+use larder_core::{Error, MountName, MountPoint, Result};
+use larder_fuse::View;
+use larder_mounts::{MountSelector, parse_mount_setting};
 use larder_ufs::location::redact_credentials;
 use toml::Value;
 
 use crate::{
     arguments::{self, ArgSources, Command, GlobalArgs},
-    config::{Config, ConfigLayers, resolve_paths},
+    config::{Capacity, Config, ConfigLayers, resolve_paths},
     output,
     override_arguments::Overrides,
+    state_location::{MachineDirectory, base_directory},
 };
 
+/// The name of the default state directory in the user's home.
+const USER_STATE: &str = "larder";
 /// State directory of the packaged system service. Commands fall back to it if the user has no
 /// state directory of their own.
 const SERVICE_STATE: &str = "/var/lib/larder";
@@ -36,6 +41,8 @@ pub(crate) struct EffectiveConfig {
     pub(crate) file: Option<PathBuf>,
     /// The state directory.
     pub(crate) state: PathBuf,
+    /// How the FUSE mount appears, which only flags can change.
+    pub(crate) view: View,
 }
 
 impl EffectiveConfig {
@@ -63,7 +70,8 @@ impl EffectiveConfig {
         let config = Config::from_layers(&layers)?;
         check_ports(&config)?;
         let state = state_of(&config)?;
-        Ok(Self { config, layers, file, state })
+        let view = overrides.map(|it| view_of(it, &config)).transpose()?.unwrap_or_default();
+        Ok(Self { config, layers, file, state, view })
     }
 
     /// Loads the configuration of this server again: the same file, under the same flags and
@@ -71,11 +79,26 @@ impl EffectiveConfig {
     /// Fails with `Invalid`, with one line per problem.
     pub(crate) fn load_again(&self) -> Result<Self> {
         let not_a_server = || Error::internal("the command line is not that of `larder up`");
-        let (mut arguments, sources) = arguments::parse().map_err(|_| not_a_server())?;
+        let (mut arguments, sources) =
+            arguments::parse(std::env::args_os().collect()).map_err(|_| not_a_server())?;
         let Command::Up(up) = &arguments.command else { return Err(not_a_server()) };
         // A file at the default location that has disappeared is an error, not an empty file.
         arguments.everywhere.config.clone_from(&self.file);
         Self::load(&arguments.everywhere, Some(&up.overrides), &sources)
+    }
+
+    /// Makes sure that the default state directory is this machine's, before a server starts.
+    pub(crate) fn claim_state(&mut self) -> Result<()> {
+        if self.config.general.state.is_none() {
+            self.state = MachineDirectory::in_home(USER_STATE)?.claim()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the FUSE mount point, if there is one.
+    pub(crate) fn mount_point(&self) -> Option<MountPoint> {
+        let path = self.config.fuse.mountpoint.clone()?;
+        Some(MountPoint { path, root: self.view.root.clone() })
     }
 
     /// Returns the absolute path of the configuration file.
@@ -140,6 +163,25 @@ pub(crate) fn state_of(config: &Config) -> Result<PathBuf> {
     config.general.state.clone().map_or_else(user_state_directory, Ok)
 }
 
+fn view_of(overrides: &Overrides, config: &Config) -> Result<View> {
+    let root = overrides.fuse_root.as_deref().map(MountName::new).transpose()?;
+    let uri_of = |name: &MountName| {
+        let invalid = |problem| Error::invalid(format!("--fuse-root {name}: {problem}"));
+        if config.fuse.mountpoint.is_none() {
+            return Err(invalid("there is no FUSE mount; add --fuse DIR"));
+        }
+        let mount = config.mount.iter().find(|it| it.name == MountSelector::One(name.clone()));
+        Ok(redact_credentials(&mount.ok_or_else(|| invalid("no mount has this name"))?.uri))
+    };
+    Ok(View {
+        source: root.as_ref().map(uri_of).transpose()?,
+        root,
+        uid: overrides.fuse_uid,
+        gid: overrides.fuse_gid,
+        is_noexec: overrides.fuse_noexec,
+    })
+}
+
 pub(crate) fn check_ports(config: &Config) -> Result<()> {
     let (s3, http) = (config.s3.listen.0, config.http.listen.0);
     if s3 == http && s3.port() != 0 {
@@ -169,6 +211,7 @@ pub(crate) fn apply(
         ("s3", "s3", "listen", text(&overrides.s3)),
         ("http", "http", "listen", text(&overrides.http)),
         ("fuse", "fuse", "mountpoint", path(&overrides.fuse)),
+        ("allow_other", "fuse", "allow_other", Ok(overrides.allow_other.then_some(true.into()))),
         ("write_back", "fuse", "write_back", Ok(write_back)),
         ("peer_listen", "cluster", "listen", text(&overrides.peer_listen)),
         ("peer_advertise", "cluster", "advertise", text(&overrides.peer_advertise)),
@@ -204,6 +247,9 @@ fn apply_mounts_and_caches(
         let mut values = vec![("name", Value::from(name)), ("uri", Value::from(uri))];
         let endpoint = overrides.endpoint.as_deref().filter(|_| uri.starts_with("s3"));
         values.extend(endpoint.map(|it| ("endpoint", Value::from(it))));
+        for argument in &overrides.set {
+            values.push(mount_setting(argument)?);
+        }
         layers.add("mount", values, sources.source_of("mount"))?;
     }
     for (setting, names) in [("shared", &overrides.shared), ("writable", &overrides.writable)] {
@@ -233,6 +279,14 @@ fn apply_mounts_and_caches(
     Ok(())
 }
 
+/// Parses the `KEY=VALUE` of `--set`.
+fn mount_setting(argument: &str) -> Result<(&'static str, Value)> {
+    let (name, value) = parse_mount_setting(argument)?;
+    let section = Config::SECTIONS.iter().find(|it| it.name == "mount");
+    let field = section.and_then(|it| it.field(&name));
+    Ok((field.expect("the setting has been parsed").name, value))
+}
+
 /// Parses `DIR` or `DIR:SIZE`. The text after the last colon is a size if it starts with a digit
 /// and contains no slash; any other colon is part of the directory name.
 fn cache_values(argument: &str) -> Result<Vec<(&'static str, Value)>> {
@@ -240,7 +294,7 @@ fn cache_values(argument: &str) -> Result<Vec<(&'static str, Value)>> {
         size.starts_with(|first: char| first.is_ascii_digit()) && !size.contains('/')
     });
     let Some((path, size)) = split else { return Ok(vec![("path", Value::from(argument))]) };
-    size.parse::<ByteSize>().map_err(|error| error.context(format!("--cache {argument}")))?;
+    size.parse::<Capacity>().map_err(|error| error.context(format!("--cache {argument}")))?;
     Ok(vec![("path", Value::from(path)), ("size", Value::from(size))])
 }
 
@@ -264,18 +318,7 @@ pub(crate) fn service_config_file(global: &GlobalArgs, sources: &ArgSources) -> 
 }
 
 fn user_state_directory() -> Result<PathBuf> {
-    let directory = base_directory("XDG_STATE_HOME", ".local/state").ok_or_else(|| {
-        Error::invalid(
-            "no home directory found for the default state directory; specify one with --state",
-        )
-    })?;
-    Ok(directory.join("larder"))
-}
-
-/// Returns an XDG base directory. Relative values are ignored, as the specification requires.
-fn base_directory(variable: &str, below_home: &str) -> Option<PathBuf> {
-    let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    named.or_else(|| Some(std::env::home_dir()?.join(below_home)))
+    Ok(MachineDirectory::in_home(USER_STATE)?.find())
 }
 
 #[cfg(test)]

@@ -57,6 +57,12 @@ impl Exit {
         format!("Exit codes:\n{}", lines.concat())
     }
 
+    /// Returns the status that has this numeric code.
+    pub(crate) fn from_code(code: i32) -> Option<Self> {
+        let found = Self::ALL.iter().find(|(_, number, _)| i32::from(*number) == code);
+        found.map(|(exit, ..)| *exit)
+    }
+
     /// Returns the numeric exit code.
     pub(crate) fn code(self) -> ExitCode {
         let found = Self::ALL.iter().find(|(exit, ..)| *exit == self);

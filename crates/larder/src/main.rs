@@ -27,14 +27,18 @@ mod mount_arguments;
 mod output;
 mod override_arguments;
 mod paths;
+mod server_arguments;
 mod snapshot_arguments;
+mod standalone;
 mod state;
+mod state_location;
 mod table_arguments;
 mod up;
 
-use std::process::ExitCode;
+use std::{ffi::OsString, process::ExitCode};
 
-use exit::Exit;
+use exit::{CliError, CliResult, Exit};
+use standalone::system_mount;
 
 /// mimalloc uses less memory and time than the system allocator for many short-lived buffers of
 /// mixed sizes.
@@ -42,21 +46,25 @@ use exit::Exit;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let (arguments, sources) = match arguments::parse() {
-        Ok(parsed) => parsed,
+    let words = Vec::from_iter(std::env::args_os());
+    let outcome = match system_mount::unmount_arguments(&words) {
+        Some(arguments) => commands::unmount(arguments),
+        None => run(system_mount::translate(words.clone())),
+    };
+    let Err(failure) = outcome else { return Exit::Ok.code() };
+    if !failure.message.is_empty() {
+        output::message(&format!("larder: {}", failure.message));
+    }
+    system_mount::exit_code(&words, failure.exit)
+}
+
+fn run(words: Vec<OsString>) -> CliResult {
+    match arguments::parse(words) {
+        Ok((arguments, sources)) => commands::run(arguments, &sources),
         Err(error) => {
             // clap prints help and version to stdout, and errors to stderr.
             let _ = error.print();
-            return if error.use_stderr() { Exit::Usage.code() } else { Exit::Ok.code() };
-        }
-    };
-    match commands::run(arguments, &sources) {
-        Ok(()) => Exit::Ok.code(),
-        Err(failure) => {
-            if !failure.message.is_empty() {
-                output::message(&format!("larder: {}", failure.message));
-            }
-            failure.exit.code()
+            if error.use_stderr() { Err(CliError::silent(Exit::Usage)) } else { Ok(()) }
         }
     }
 }

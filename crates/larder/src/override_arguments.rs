@@ -18,13 +18,18 @@ pub(crate) struct Overrides {
     /// Server of the s3:// stores of --mount, such as MinIO. Defaults to `AWS_ENDPOINT_URL`.
     #[arg(long, value_name = "URL", requires = "mount", help_heading = OVERRIDES)]
     pub(crate) endpoint: Option<String>,
-    /// Cache directory and its maximum size, such as /fast/cache:100GiB. Replaces the configured
-    /// cache directories. May be repeated.
+    /// Give the stores of --mount any setting of a mount table, such as freshness=10m. May be
+    /// repeated.
+    #[arg(long, value_name = "KEY=VALUE", requires = "mount", help_heading = OVERRIDES)]
+    pub(crate) set: Vec<String>,
+    /// Cache directory and its maximum size, such as /fast/cache:100GiB or /fast/cache:80%.
+    /// Replaces the configured cache directories. May be repeated.
     #[arg(long, value_name = "DIR[:SIZE]", help_heading = OVERRIDES)]
     pub(crate) cache: Vec<String>,
     /// Disk space to keep free, in percent. Large FUSE writes fail rather than use it, and the
     /// cache keeps another 5% free.
     #[arg(long, value_name = "PERCENT", env = "LARDER_KEEP_FREE", help_heading = OVERRIDES)]
+    #[arg(value_parser = crate::config::parse_percent)]
     pub(crate) keep_free: Option<u32>,
     /// Address and port to listen on for other cluster nodes. They must be able to reach it.
     #[arg(long, value_name = "ADDR", env = "LARDER_PEER_LISTEN", help_heading = OVERRIDES)]
@@ -64,4 +69,19 @@ pub(crate) struct Overrides {
     /// Expose all mounts under this existing directory through FUSE.
     #[arg(long, value_name = "DIR", env = "LARDER_FUSE", help_heading = OVERRIDES)]
     pub(crate) fuse: Option<PathBuf>,
+    /// Put the files of this mount at the FUSE mount point itself, and show no other mount there.
+    #[arg(long, value_name = "NAME", help_heading = OVERRIDES)]
+    pub(crate) fuse_root: Option<String>,
+    /// Let other users access the FUSE mount.
+    #[arg(long, help_heading = OVERRIDES)]
+    pub(crate) allow_other: bool,
+    /// Owner of the files on the FUSE mount that record none.
+    #[arg(long, hide = true)]
+    pub(crate) fuse_uid: Option<u32>,
+    /// Group of the files on the FUSE mount that record none.
+    #[arg(long, hide = true)]
+    pub(crate) fuse_gid: Option<u32>,
+    /// Refuse to run programs from the FUSE mount.
+    #[arg(long, hide = true)]
+    pub(crate) fuse_noexec: bool,
 }

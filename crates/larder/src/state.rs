@@ -24,6 +24,10 @@ use rustix::fs::FlockOperation;
 
 /// How long to wait for the lock of a server that may just have been killed.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+/// File that a running server has locked. It contains the server's PID.
+const LOCK: &str = "lock";
+/// File for the output of a server that has no terminal of its own.
+pub(crate) const OUTPUT: &str = "output.log";
 /// File that holds the node's ID.
 const WORKER_ID: &str = "worker-id";
 /// File that records the missing capabilities detected for each store.
@@ -51,18 +55,18 @@ impl StateDirectory {
     /// directory is unusable.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let failed = |error: io::Error| unusable(directory, error);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+        create_private(directory)?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let mut lock = options.open(directory.join("lock")).map_err(failed)?;
+        let mut lock = options.open(directory.join(LOCK)).map_err(failed)?;
         if !acquire(&lock, directory) {
             let mut owner = String::new();
             let _ = lock.take(32).read_to_string(&mut owner);
             let owner: String = owner.chars().filter(char::is_ascii_digit).collect();
             let owner = if owner.is_empty() { String::new() } else { format!(" (pid {owner})") };
             return Err(Error::already_exists(format!(
-                "larder is already running{owner} with the state directory {}; stop it or choose \
-                 another with --state",
+                "larder is already running{owner} with the state directory {}; run `larder \
+                 stop`, or choose another with --state",
                 directory.display()
             )));
         }
@@ -111,13 +115,26 @@ impl StateDirectory {
     }
 }
 
+/// Returns the PID of the server that has locked a state directory, on whichever machine.
+pub(crate) fn lock_holder(directory: &Path) -> Option<u32> {
+    let lock = File::open(directory.join(LOCK)).ok()?;
+    rustix::fs::flock(&lock, FlockOperation::NonBlockingLockShared).err()?;
+    io::read_to_string(lock).ok()?.trim().parse().ok()
+}
+
+/// Creates a state directory and its parents, which only this user can access.
+pub(crate) fn create_private(directory: &Path) -> Result<()> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|error| unusable(directory, error))
+}
+
 /// Checks that a state directory could be opened once its lock is free, and returns the worker's ID
 /// if it has one.
 ///
 /// # Errors
 /// As [`StateDirectory::open`] and [`StateDirectory::worker_id`].
 pub(crate) fn check_state(directory: &Path) -> Result<Option<WorkerId>> {
-    let lock = OpenOptions::new().write(true).open(directory.join("lock"));
+    let lock = OpenOptions::new().write(true).open(directory.join(LOCK));
     lock.map_err(|error| unusable(directory, error))?;
     read_worker_id(directory)
 }
@@ -157,7 +174,7 @@ pub(crate) fn random_bytes(bytes: &mut [u8]) -> Result<()> {
 }
 
 /// Builds the error for an unusable state directory, or a file in it.
-fn unusable(path: &Path, error: io::Error) -> Error {
+pub(crate) fn unusable(path: &Path, error: io::Error) -> Error {
     let path = path.display();
     match error.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {

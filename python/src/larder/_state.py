@@ -31,6 +31,10 @@ class StateDirectory:
         if named := argument or os.environ.get("LARDER_STATE") or _configured_state():
             return cls(Path(named).expanduser().absolute())
         own = _user_directory("XDG_STATE_HOME", ".local/state")
+        # In a shared home, each machine but the first has a directory with its name.
+        of_this_host = own.with_name(f"larder-{os.uname().nodename.replace('/', '_')}")
+        if os.path.exists(of_this_host):
+            return cls(of_this_host)
         is_service = not os.path.exists(own) and os.path.exists(_SERVICE_STATE)
         return cls(_SERVICE_STATE if is_service else own)
 
@@ -99,4 +103,8 @@ def _configured_state() -> Path | None:
             state = tomllib.loads(file.read_text(encoding="utf-8")).get("state")
         except (OSError, ValueError):
             return None
-        return file.parent / os.path.expanduser(state) if isinstance(state, str) else None
+        if not isinstance(state, str):
+            return None
+        literal = file.parent / os.path.expanduser(state)
+        expanded = file.parent / os.path.expanduser(os.path.expandvars(state))
+        return literal if os.path.exists(literal) else expanded

@@ -51,8 +51,10 @@ fn test_context(readiness: &Readiness, directory: &Path) -> HttpContext {
         clock: Clock::system(),
         metrics: Arc::new(Metrics::new()),
     });
-    let control = FrontEndAddress { face: "control".into(), address: "/x/larder.sock".into() };
-    let s3 = FrontEndAddress { face: "s3".into(), address: "http://127.0.0.1:9710".into() };
+    let control =
+        FrontEndAddress { face: "control".into(), address: "/x/larder.sock".into(), root: None };
+    let s3 =
+        FrontEndAddress { face: "s3".into(), address: "http://127.0.0.1:9710".into(), root: None };
     let waiting = Arc::new(StagingBacklog::new("/x/staging".into(), "/x/uploads".into()));
     let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
     let jobs = Jobs::open(larder_jobs::JobsConfig {

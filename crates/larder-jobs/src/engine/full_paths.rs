@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 
-use larder_core::{Error, Result};
+use larder_core::{Error, MountPoint, Result};
 use larder_protocol::wire::job::JobKind;
 use larder_ufs::location::redact_credentials;
 
@@ -74,11 +74,11 @@ impl Scheduler {
     async fn path_resolver(&self, uid: u32, work: &JobKind) -> Result<PathResolver> {
         let mut mount_points = Vec::new();
         if let Some(point) = self.mountpoint.get() {
-            for path in [point, &canonicalize_existing(point).await] {
-                mount_points.push(path.to_string_lossy().trim_end_matches('/').to_owned());
+            for path in [point.path.clone(), canonicalize_existing(&point.path).await] {
+                mount_points.push(MountPoint { path, ..point.clone() });
             }
         }
-        mount_points.retain(|path| path.starts_with('/'));
+        mount_points.retain(|it| it.path.is_absolute());
         let mut spellings = Spellings::new(self.filesystem.mounts(), mount_points);
         let mut locations = Vec::new();
         let (_, names) = work.command_line();

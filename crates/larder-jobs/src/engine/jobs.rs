@@ -83,7 +83,7 @@ impl Jobs {
     }
 
     /// Sets this node's FUSE mount point. Call once, before starting jobs.
-    pub fn set_mountpoint(&self, mountpoint: PathBuf) {
+    pub fn set_mountpoint(&self, mountpoint: larder_core::MountPoint) {
         // A second call would be a wiring bug, and is ignored.
         let _ = self.0.mountpoint.set(mountpoint);
     }

@@ -42,7 +42,7 @@ pub(crate) struct Scheduler {
     /// This node's state directory.
     pub(crate) state: PathBuf,
     /// This node's FUSE mount point, if any.
-    pub(crate) mountpoint: OnceLock<PathBuf>,
+    pub(crate) mountpoint: OnceLock<larder_core::MountPoint>,
     /// The snapshot service. The reference is weak because the service holds the worker, which
     /// shuts down before the scheduler.
     pub(crate) snapshots: OnceLock<Weak<Snapshots>>,

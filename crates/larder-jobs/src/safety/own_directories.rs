@@ -17,8 +17,9 @@ use crate::{
 pub(crate) async fn mount_path_of(location: &str, context: &JobContext) -> Option<String> {
     let (path, mountpoint) = (location.strip_prefix(FILE)?, context.mountpoint.as_ref()?);
     let path = canonicalize_existing(path.as_ref()).await;
-    let below = path.strip_prefix(canonicalize_existing(mountpoint).await).ok()?;
-    Some(below.iter().fold("/".to_owned(), |all, name| format!("{all}{}/", name.display())))
+    let below = path.strip_prefix(canonicalize_existing(&mountpoint.path).await).ok()?;
+    let below = below.iter().fold(String::new(), |all, name| format!("{all}{}/", name.display()));
+    Some(mountpoint.larder_path(&below))
 }
 
 /// Hides the mount point, state directory and cache directories from a job's local directories,
@@ -29,7 +30,7 @@ pub(crate) async fn hide_internal_directories(
 ) -> Result<()> {
     for location in locations {
         let Location::Local { store, prefix, .. } = location else { continue };
-        let mut own: Vec<PathBuf> = context.mountpoint.iter().cloned().collect();
+        let mut own: Vec<PathBuf> = context.mountpoint.iter().map(|it| it.path.clone()).collect();
         own.push(context.state.clone());
         own.extend(context.filesystem.cache_directories());
         let directory = canonicalize_existing(&Path::new("/").join(prefix)).await;

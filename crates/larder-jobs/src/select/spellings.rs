@@ -5,7 +5,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use larder_client::MountRecord;
-use larder_core::{MountName, SnapshotName, StoreKind};
+use larder_core::{MountName, MountPoint, SnapshotName, StoreKind};
 
 const FILE: &str = "file://";
 const S3: &str = "s3://";
@@ -13,8 +13,8 @@ const S3: &str = "s3://";
 /// All the ways to write the directories of one job.
 pub(crate) struct Spellings {
     mounts: Arc<[MountRecord]>,
-    /// The paths of the FUSE mount point, without a trailing slash.
-    mount_points: Vec<String>,
+    /// The FUSE mount point, under each of its paths.
+    mount_points: Vec<MountPoint>,
     /// In order of precedence.
     spellings: Vec<Spelling>,
 }
@@ -41,7 +41,7 @@ pub fn may_be_full_path(text: &str) -> bool {
 }
 
 impl Spellings {
-    pub(crate) fn new(mounts: Arc<[MountRecord]>, mount_points: Vec<String>) -> Self {
+    pub(crate) fn new(mounts: Arc<[MountRecord]>, mount_points: Vec<MountPoint>) -> Self {
         Self { mounts, mount_points, spellings: Vec::new() }
     }
 
@@ -110,7 +110,7 @@ impl Spellings {
 
     /// Returns the FUSE mount point, if `path` is at or below it.
     pub(crate) fn mount_point_of(&self, path: &str) -> Option<&str> {
-        self.mount_points.iter().map(String::as_str).find(|point| is_within(path, point))
+        self.mount_points.iter().filter_map(text_of).find(|point| is_within(path, point))
     }
 
     /// Returns the bucket of the URI `text`, if a mount of another location has the same name.
@@ -127,6 +127,9 @@ impl Spellings {
         self.add(format!("/{path}"), directory);
         self.add(format!("{S3}{path}"), directory);
         for point in self.mount_points.clone() {
+            let Some((point, path)) = text_of(&point).zip(point.relative_path(path)) else {
+                continue;
+            };
             self.add(format!("{point}/{path}"), directory);
             self.add(format!("{FILE}{point}/{path}"), directory);
         }
@@ -137,6 +140,11 @@ impl Spellings {
             self.spellings.push(Spelling { prefix, directory: directory.to_owned() });
         }
     }
+}
+
+/// Returns the path of a mount point, without a trailing slash.
+fn text_of(point: &MountPoint) -> Option<&str> {
+    Some(point.path.to_str()?.trim_end_matches('/'))
 }
 
 fn is_within(path: &str, directory: &str) -> bool {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
-use larder_core::{Error, Path, Result};
+use larder_core::{Error, MountPoint, Path, Result};
 use larder_protocol::wire::job::Job;
 use larder_snapshots::Snapshots;
 use larder_ufs::mount::StoreContext;
@@ -30,7 +30,7 @@ pub(crate) struct JobContext {
     pub(crate) state: PathBuf,
     pub(crate) pins: Arc<Pins>,
     /// This node's FUSE mount point, if any.
-    pub(crate) mountpoint: Option<PathBuf>,
+    pub(crate) mountpoint: Option<MountPoint>,
     /// This node's snapshot service, while the node is serving.
     pub(crate) snapshots: Weak<Snapshots>,
 }

@@ -5,10 +5,13 @@ use std::path::{Path, absolute};
 
 use larder_client::message::{CacheChange, CacheRequest, DiskReport};
 use larder_control::{ControlClient, StatusDocument};
-use larder_core::{ByteSize, Error};
+use larder_core::Error;
 
 use super::status;
-use crate::{cache_arguments::CacheCommand, exit::CliResult, output::Format};
+use crate::{
+    cache_arguments::CacheCommand, config::Capacity, exit::CliResult, machine::DiskInfo,
+    output::Format,
+};
 
 pub(super) async fn run(state: &Path, command: &CacheCommand, format: Format) -> CliResult {
     let control = ControlClient::connect(state).await?;
@@ -32,7 +35,7 @@ fn request(command: &CacheCommand) -> Result<Option<CacheRequest>, Error> {
                     "{directory}: expected DIR:SIZE, such as /fast/cache:100GiB"
                 ))
             })?;
-            let size: ByteSize = size.parse()?;
+            let size = size.parse::<Capacity>()?.of(DiskInfo::inspect(Path::new(path))?.total);
             (Path::new(path), CacheChange::Add { size_bytes: size.0 })
         }
         CacheCommand::Drain { directory } => (directory.as_path(), CacheChange::Drain),

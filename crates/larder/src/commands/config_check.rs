@@ -161,7 +161,7 @@ fn find_invalid_tables<'a>(
 }
 
 fn likely_mistakes(config: &Config) -> Vec<String> {
-    let sizes = config.cache.iter().filter_map(|cache| match cache.size? {
+    let sizes = config.cache.iter().filter_map(|cache| match cache.size()? {
         size if size < CACHE_MIN => Some(missing_unit_warning("size", size)),
         size => {
             let total = DiskInfo::inspect(&cache.path).ok()?.total;
@@ -191,7 +191,10 @@ fn missing_unit_warning(name: &str, size: ByteSize) -> String {
 fn small_sizes(config: &Config) -> impl Iterator<Item = String> {
     let rules = config.rules.iter().flat_map(|it| [("pin", it.pin), ("quota", it.quota)]);
     let syncs = config.sync.iter().map(|it| ("bwlimit", it.bwlimit));
-    let own = [("memory_budget", config.general.memory_budget), ("rate", Some(config.scrub.rate))];
+    let own = [
+        ("memory_budget", Some(config.general.memory_budget())),
+        ("rate", Some(config.scrub.rate)),
+    ];
     rules.chain(syncs).chain(own).filter_map(|(name, size)| {
         size.filter(|it| it.0 > 0 && *it < SIZE_MIN).map(|it| missing_unit_warning(name, it))
     })

@@ -108,7 +108,11 @@ impl JobSubmission<'_> {
     ) -> Result<JobReport, ControlError> {
         let (work, seen) = (self.work.clone(), self.seen.clone());
         if !self.choose.is_internal {
-            filters::resolve_patterns(&mut options, &work);
+            let mount_point = match filters::needs_mount_point(&options, &work) {
+                true => server::status(self.state).await?.mount_point(),
+                false => None,
+            };
+            filters::resolve_patterns(&mut options, &work, mount_point.as_ref());
         }
         let has_full_paths = files.as_deref_mut().is_some_and(filters::resolve_list);
         let trusts_history = self.choose.trusts_history;

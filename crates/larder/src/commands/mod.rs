@@ -47,18 +47,23 @@ mod skipped;
 mod snapshot;
 mod stat;
 mod status;
+mod stop;
 mod sync;
 mod transfer;
+mod unmount;
 mod waiting_requests;
 
 use std::path::Path;
 
 use crate::{
-    arguments::{ArgSources, Arguments, Command, Copy, Free, GlobalArgs, Remove, Up},
+    arguments::{ArgSources, Arguments, Command, Copy, Free, GlobalArgs, Remove},
     effective::{EffectiveConfig, state_directory},
     exit::{CliError, CliResult},
+    mount_arguments::MountRequest,
     output::Format,
-    paths, up,
+    paths,
+    server_arguments::Up,
+    standalone, up,
 };
 use cp::SourceAction;
 pub(crate) use csi::CsiArgs;
@@ -66,10 +71,12 @@ pub(crate) use keep::KeepArgs;
 pub(crate) use restart::RestartArgs;
 use single_file::run_on_file;
 use status::Detail;
+pub(crate) use unmount::run as unmount;
 
 /// Resolves the path arguments and runs the command.
 pub(crate) fn run(arguments: Arguments, sources: &ArgSources) -> CliResult {
-    let Arguments { everywhere, mut command } = arguments;
+    let Arguments { mut everywhere, mut command } = arguments;
+    standalone::select_server(&mut everywhere, &command, sources)?;
     paths::resolve(&mut command, &|| {
         let state = state_directory(&everywhere, sources)?;
         block_on(async { Ok(server::status(&state).await?) })
@@ -103,6 +110,7 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
         Command::Man { directory, .. } => man::run(directory.as_deref()),
         Command::Config(subcommand) => config::run(&subcommand, format, everywhere, sources),
         Command::Up(it) => start(load_config(Some(&it.overrides))?, &it, format),
+        Command::Stop(it) => block_on(stop::run(&state()?, &it)),
         Command::Restart(it) => block_on(restart::run(&state()?, &it, format)),
         Command::Keep(it) => keep::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
         Command::Csi(it) => csi::run(everywhere.state.clone().map_or_else(state, Ok)?, it),
@@ -143,7 +151,10 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
         Command::Forget { nodes } => block_on(forget::run(&state()?, &nodes, format)),
         Command::Snapshot(subcommand) => block_on(snapshot::run(&state()?, subcommand, format)),
         Command::Check(options) => block_on(sync::check(&state()?, &options, format)),
-        Command::Mount(subcommand) => block_on(mount::run(&state()?, subcommand, format)),
+        Command::Mount(it) => match it.into_request()? {
+            MountRequest::Change(change) => block_on(mount::run(&state()?, change, format)),
+            MountRequest::Standalone(it) => block_on(standalone::mount(it, &everywhere, sources)),
+        },
         Command::Keys(subcommand) => block_on(keys::run(&state()?, subcommand, format)),
         Command::Purge(args) => block_on(purge::run(&state()?, &args.path, format)),
         Command::Pins(it) => block_on(datasets::pins(&state()?, it.release, format)),
@@ -155,11 +166,15 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
     }
 }
 
-fn start(effective: EffectiveConfig, options: &Up, format: Format) -> CliResult {
-    match &options.preflight {
-        Some(predecessor) => block_on(up::preflight(&effective, predecessor)),
-        None => up::run(effective, options, format),
+fn start(mut effective: EffectiveConfig, options: &Up, format: Format) -> CliResult {
+    if let Some(predecessor) = &options.preflight {
+        return block_on(up::preflight(&effective, predecessor));
     }
+    effective.claim_state().map_err(|error| CliError::from_location_error(&error))?;
+    if options.detach && !options.detached {
+        return block_on(up::detach::run(&effective.state, format));
+    }
+    up::run(effective, options, format)
 }
 
 fn evict(state: &Path, options: &Free, format: Format) -> CliResult {

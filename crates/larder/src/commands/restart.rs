@@ -9,6 +9,7 @@ use larder_core::{Clock, ErrorKind};
 use super::server;
 use crate::{
     exit::{CliError, CliResult, Exit},
+    machine::is_alive,
     output::{self, Format},
 };
 
@@ -91,10 +92,4 @@ async fn wait_for_successor(state: &Path, old: &ServerRun) -> CliResult<ServerRu
          (fuse.keep_for)"
     );
     Err(CliError::new(Exit::NotRunning, message))
-}
-
-/// Returns whether the process exists and is not a zombie.
-fn is_alive(pid: u32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"));
-    status.is_ok_and(|status| !status.contains("\nState:\tZ"))
 }

@@ -2,10 +2,7 @@
 //! Parses the configuration file. Keys and values are validated with their positions, so that each
 //! error gives the file, line and key.
 
-use std::{
-    env,
-    path::{self, Path},
-};
+use std::path::Path;
 
 use larder_core::{Error, Result};
 use larder_settings::{Field, Section, Shape, nearest};
@@ -13,29 +10,9 @@ use toml::{Value, de::DeTable, de::DeValue};
 
 use super::{
     layers::{ConfigLayers, ConfigSource, ConfigTable},
+    paths::resolve_paths,
     settings::Config,
 };
-
-/// Resolves the paths in a value of the configuration file `file`. `~/` is the user's home, and
-/// relative paths are relative to the file's directory, not to the working directory.
-pub(crate) fn resolve_paths(file: &Path, value: &Value) -> Value {
-    match value {
-        Value::String(text) => {
-            let home = text.strip_prefix("~/").and_then(|rest| Some(env::home_dir()?.join(rest)));
-            // Make the path absolute, so that the result does not depend on how the configuration
-            // file was specified. This matters because a cache's persisted state is keyed by the
-            // cache's path.
-            let file = path::absolute(file).unwrap_or_else(|_| file.to_owned());
-            let relative_to_file = || file.parent().unwrap_or(Path::new("")).join(text);
-            let resolved = home.unwrap_or_else(relative_to_file);
-            Value::String(resolved.to_str().unwrap_or(text).to_owned())
-        }
-        Value::Array(values) => {
-            Value::Array(values.iter().map(|value| resolve_paths(file, value)).collect())
-        }
-        other => other.clone(),
-    }
-}
 
 impl ConfigLayers {
     /// Applies `text`, the content of `path`, on top of the current values.

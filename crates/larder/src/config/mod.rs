@@ -6,18 +6,21 @@
 //! and typo suggestions are derived from that declaration. Settings never contain secrets, only the
 //! paths of credentials files.
 
+mod capacity;
 mod changes;
 mod file;
 mod layers;
+mod paths;
 mod reference;
 mod settings;
 #[cfg(test)]
 mod tests;
 mod value;
 
+pub(crate) use capacity::{Capacity, parse_percent};
 pub(crate) use changes::SettingChange;
-pub(crate) use file::resolve_paths;
 pub(crate) use layers::{ConfigLayers, ConfigSource, ConfigTable, EffectiveSetting};
+pub(crate) use paths::resolve_paths;
 pub(crate) use reference::{reference, setting_docs};
 pub(crate) use settings::{
     Cache, Cluster, Config, Notifications, PathRule, ScheduledLoad, ScheduledSync,

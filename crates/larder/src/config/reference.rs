@@ -18,9 +18,12 @@ Larder reads one TOML file: the one given by `--config` (or `LARDER_CONFIG`), or
 `LARDER_*` variables override the file, and flags override both. `larder config show` prints the
 effective values and their sources; `larder config check` validates them.
 
-Sizes are numbers with a unit: `64KiB`, `10GiB`, `1.5TB`. Durations are whole numbers with a
-unit: `250ms`, `60s`, `5m`, `1h`, `2d`. Secrets are kept in separate files, never in settings.
-Relative paths are resolved against the file's directory, and `~/` is your home directory.
+Sizes are numbers with a unit: `64KiB`, `10GiB`, `1.5TB`. So are durations: `250ms`, `60s`,
+`5min`, `1h30m`, `2d`. Secrets are kept in separate files, never in settings.
+
+Relative paths are resolved against the file's directory, and `~/` is your home directory. `$NAME`
+and `${NAME}` in a path are environment variables. If one is not set, or if the path exists as it is
+written, Larder takes it literally and warns.
 
 ```toml
 [[mount]]

@@ -11,9 +11,10 @@ use larder_settings::{HumanDuration, Section, SettingType, Shape, settings};
 use larder_worker::TableFormat;
 
 use super::{
-    ConfigLayers,
+    Capacity, ConfigLayers,
     value::{Listen, LogFormat, LogLevel, Prefix},
 };
+use crate::machine::{DiskInfo, default_budget, memory_limit};
 
 /// Declares the complete configuration from its sections.
 macro_rules! sections {
@@ -74,9 +75,9 @@ settings! {
         /// credentials. Defaults to `$XDG_STATE_HOME/larder`, or else `~/.local/state/larder`.
         state: Option<PathBuf>,
         /// Memory for data in flight to readers and to disk. In addition, the cache index may use
-        /// up to the same amount. Defaults to a quarter of the cgroup limit (or of the machine's
-        /// memory), and at least 64 MiB.
-        memory_budget: Option<ByteSize>,
+        /// up to the same amount. A percentage refers to the cgroup limit, or to the machine's
+        /// memory. Defaults to `25%`, and at least 64 MiB.
+        memory_budget: Option<Capacity>,
         /// The number of cores that Larder sizes its thread pools and
         /// [limits](sizing.md#what-grows-with-the-machine) for, from 1 to 1024. Defaults to the
         /// cores of the cgroup or the machine.
@@ -85,6 +86,14 @@ settings! {
         /// written on the mount treats the disk as full rather than use it, and the cache shrinks
         /// to leave 5% more.
         keep_free_percent: Option<u32>,
+    }
+}
+
+impl General {
+    /// Returns the configured or the default memory budget in bytes.
+    pub(crate) fn memory_budget(&self) -> ByteSize {
+        let limit = memory_limit();
+        self.memory_budget.map_or_else(|| default_budget(&limit), |it| it.of(limit.limit))
     }
 }
 
@@ -244,9 +253,21 @@ settings! {
     pub(crate) struct Cache {
         /// Path of the directory. It cannot be shared between processes.
         path: PathBuf,
-        /// Maximum size. Defaults to 10% of the disk, reduced if needed to leave 5% of the disk
-        /// free, and at least 64 MiB. The default is computed on first start and then stays fixed.
-        size: Option<ByteSize>,
+        /// Maximum size, such as `500GiB`, or `80%` of the disk. Defaults to 10% of the disk,
+        /// reduced if needed to leave 5% of the disk free, and at least 64 MiB. The default is
+        /// computed on first start and then stays fixed.
+        size: Option<Capacity>,
+    }
+}
+
+impl Cache {
+    /// Returns the configured size in bytes. A percentage of a disk that cannot be inspected counts
+    /// as not configured.
+    pub(crate) fn size(&self) -> Option<ByteSize> {
+        match self.size? {
+            Capacity::Bytes(size) => Some(size),
+            percent => Some(percent.of(DiskInfo::inspect(&self.path).ok()?.total)),
+        }
     }
 }
 

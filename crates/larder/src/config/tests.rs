@@ -82,7 +82,7 @@ fn later_layers_override_and_record_their_source() {
         .add("mount", vec![name("sea"), ("uri", "s3://ghi".into())], ConfigSource::Flag)
         .expect("ok");
     let config = Config::from_layers(&layers).expect("legal");
-    assert_eq!(config.general.memory_budget, Some(ByteSize(1 << 30)));
+    assert_eq!(config.general.memory_budget(), ByteSize(1 << 30));
     assert_eq!(config.s3.listen.0.port(), 2);
     assert_eq!(config.http.listen.0.port(), 9711);
     assert_eq!(config.mount.len(), 2);

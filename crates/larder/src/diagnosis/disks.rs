@@ -17,8 +17,6 @@ use crate::machine::{DiskInfo, encryption_of};
 
 /// Pages are not cached when the free space falls below this.
 const FREE_MIN: u64 = 1 << 30;
-/// Network file system types.
-const REMOTE: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "fuse.sshfs"];
 
 /// Returns a failure if the state directory is not writable.
 pub(crate) fn unwritable_state(state: &Path) -> Option<Check> {
@@ -45,10 +43,10 @@ pub(crate) fn cache(path: &Path, size: Option<ByteSize>) -> Check {
         Ok(disk) => disk,
         Err(error) => return Check::new(Verdict::Fail, subject, error.to_string()),
     };
-    let DiskInfo { free, total, kind, discards } = disk;
+    let DiskInfo { free, total, ref kind, discards } = disk;
     let summary = format!("{shown} on {kind}, {free} of {total} free");
     let warn = |why: &str| Check::new(Verdict::Warn, subject, format!("{summary}; {why}"));
-    if REMOTE.contains(&kind.as_str()) {
+    if disk.is_remote() {
         return warn("a cache on a network file system is slow, use a local disk");
     }
     if kind.starts_with("fuse") {

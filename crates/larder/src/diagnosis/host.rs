@@ -12,7 +12,7 @@ use larder_s3::AccessKeys;
 use crate::{
     config::Config,
     credentials::add_file,
-    machine::{DescriptorLimit, default_budget, memory_limit},
+    machine::{DescriptorLimit, memory_limit},
 };
 
 /// A busy S3 front end runs out of file descriptors below this limit.
@@ -58,7 +58,7 @@ pub(crate) fn descriptors() -> Check {
 
 pub(crate) fn memory(config: &Config) -> Check {
     let limit = memory_limit();
-    let budget = config.general.memory_budget.unwrap_or_else(|| default_budget(&limit));
+    let budget = config.general.memory_budget();
     let summary = format!("budget {budget} of the {} that {} allows", limit.limit, limit.set_by);
     if budget.0 > limit.limit.0 / 2 {
         let message =

@@ -8,7 +8,7 @@ use clap::Command;
 pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Run and monitor",
-        &["up", "reload", "restart", "status", "top", "locks", "advise", "bench", "doctor"],
+        &["up", "stop", "reload", "restart", "status", "top", "locks", "advise", "bench", "doctor"],
     ),
     ("Work with files", &["ls", "stat", "cat", "put", "cp", "mv", "rm", "flush"]),
     ("Manage datasets", &["sync", "verify", "check", "snapshot", "jobs"]),
@@ -53,7 +53,7 @@ impl Example {
 
     /// Returns the first example of the commands that a new user needs first.
     pub(super) fn first_steps() -> Vec<Self> {
-        let names = ["larder up", "larder status", "larder load"];
+        let names = ["larder mount", "larder up", "larder status", "larder load"];
         names.iter().filter_map(|name| Self::all().find(|it| it.runs(name))).collect()
     }
 
@@ -68,7 +68,9 @@ pub(super) fn applies(id: &str, name: &str) -> bool {
     let name = name.strip_prefix("larder ").unwrap_or(name);
     match id {
         "log" => matches!(name, "up" | "config show"),
-        "json" => !matches!(name, "cat" | "flush" | "keep" | "csi" | "completions" | "man"),
+        "json" => {
+            !matches!(name, "cat" | "flush" | "stop" | "keep" | "csi" | "completions" | "man")
+        }
         "config" | "state" => {
             !matches!(name, "completions" | "man" | "config docs" | "config import-alluxio")
         }

@@ -14,6 +14,23 @@ const CACHE_DIVISOR: u64 = 10;
 const RESERVE_DIVISOR: u64 = 20;
 /// The minimum default cache size.
 const CACHE_MIN: u64 = 64 << 20;
+/// The types of network file systems.
+const REMOTE: [&str; 14] = [
+    "9p",
+    "afs",
+    "beegfs",
+    "ceph",
+    "cifs",
+    "fuse.glusterfs",
+    "fuse.sshfs",
+    "gpfs",
+    "lustre",
+    "nfs",
+    "nfs4",
+    "panfs",
+    "smb3",
+    "wekafs",
+];
 
 /// The file system that contains a directory.
 #[derive(Debug, Clone)]
@@ -48,6 +65,11 @@ impl DiskInfo {
             kind: mount.map_or("unknown", |mount| mount.kind).to_owned(),
             discards: mount.is_some_and(|mount| mount.options.split(',').any(|it| it == "discard")),
         })
+    }
+
+    /// Returns whether this is a network file system.
+    pub(crate) fn is_remote(&self) -> bool {
+        REMOTE.contains(&self.kind.as_str())
     }
 }
 

@@ -18,4 +18,6 @@ pub(crate) use encryption::encryption_of;
 pub(crate) use load::LinkLoad;
 pub(crate) use load::{LoadCounters, MachineLoad, cores};
 pub(crate) use memory::{default_budget, disable_huge_pages, memory_limit};
-pub(crate) use process::{DeferredSignals, OpenDescriptors, catch_termination, notify_ready};
+pub(crate) use process::{
+    DeferredSignals, OpenDescriptors, catch_termination, is_alive, notify_ready,
+};

@@ -63,6 +63,12 @@ impl OpenDescriptors {
     }
 }
 
+/// Returns whether the process exists and is not a zombie.
+pub(crate) fn is_alive(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"));
+    status.is_ok_and(|status| !status.contains("\nState:\tZ"))
+}
+
 /// Returns a flag that SIGTERM and SIGINT set from now on. Without handlers, the first process of a
 /// container ignores both signals.
 pub(crate) fn catch_termination() -> &'static AtomicBool {

@@ -5,21 +5,31 @@
 use std::path::Path;
 
 use larder_control::job::{JobKind, JobOptions};
+use larder_core::MountPoint;
 use larder_jobs::{may_be_full_path, removes_files};
 
 use super::resolver::{FILE, absolute};
 use crate::{machine::larder_mount_point, output};
 
+/// Returns whether [`resolve_patterns`] needs the server's mount point.
+pub(crate) fn needs_mount_point(options: &JobOptions, work: &JobKind) -> bool {
+    removes_files(work) && !options.exclude.is_empty()
+}
+
 /// Turns patterns that start with `../` into full paths. If the job removes files, also excludes
 /// what each exclude names when it is read as a local path.
-pub(crate) fn resolve_patterns(options: &mut JobOptions, work: &JobKind) {
+pub(crate) fn resolve_patterns(
+    options: &mut JobOptions,
+    work: &JobKind,
+    mount_point: Option<&MountPoint>,
+) {
     options.include.iter_mut().chain(&mut options.exclude).for_each(resolve_parent);
     if !removes_files(work) {
         return;
     }
     let (_, directories) = work.command_line();
     for pattern in options.exclude.clone() {
-        if let Some(local) = local_reading(&pattern, &directories) {
+        if let Some(local) = local_reading(&pattern, &directories, mount_point) {
             output::warning(format!(
                 "--exclude '{pattern}' is also a local path, so '{local}' is excluded too"
             ));
@@ -54,11 +64,11 @@ fn resolve_parent(text: &mut String) {
 
 /// Returns the pattern for the place in `directories` that the local path `pattern` leads to,
 /// unless `pattern` spares that place as it is.
-fn local_reading(pattern: &str, directories: &[&str]) -> Option<String> {
+fn local_reading(pattern: &str, directories: &[&str], own: Option<&MountPoint>) -> Option<String> {
     for (slash, _) in pattern.trim_end_matches('/').match_indices('/') {
         let (start, rest) = pattern.split_at(slash + 1);
         let real = Path::new(start).canonicalize().ok()?;
-        let location = location_of(&real)?;
+        let location = location_of(&real, own)?;
         let Some(inner) = directories.iter().find_map(|it| location.strip_prefix(it)) else {
             continue;
         };
@@ -73,11 +83,13 @@ fn local_reading(pattern: &str, directories: &[&str]) -> Option<String> {
 }
 
 /// Returns a canonical local directory in the form in which jobs name it.
-fn location_of(directory: &Path) -> Option<String> {
-    Some(match larder_mount_point(directory) {
-        Some(point) => format!("/{}/", directory.strip_prefix(point).ok()?.display()),
-        None => format!("{FILE}{}/", directory.display()),
-    })
+fn location_of(directory: &Path, own: Option<&MountPoint>) -> Option<String> {
+    let Some(path) = larder_mount_point(directory) else {
+        return Some(format!("{FILE}{}/", directory.display()));
+    };
+    let below = directory.strip_prefix(&path).ok()?.to_string_lossy();
+    let root = own.filter(|it| it.path == path).and_then(|it| it.root.clone());
+    Some(format!("{}/", MountPoint { path, root }.larder_path(&below).trim_end_matches('/')))
 }
 
 fn escape_wildcards(path: &str) -> String {

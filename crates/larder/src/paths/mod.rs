@@ -20,8 +20,8 @@ use crate::{
     snapshot_arguments::SnapshotCommand,
     table_arguments::LoadArgs,
 };
-pub(crate) use resolver::is_explicitly_local;
 use resolver::{Resolver, ends_with_dots, first_name};
+pub(crate) use resolver::{absolute, is_explicitly_local};
 
 /// Rewrites the path arguments of `command`. The `status` callback queries the server. It is called
 /// only if an argument is a URI or refers to a location on a Larder FUSE mount.
@@ -68,6 +68,7 @@ pub(crate) fn resolve(
         Command::Rules { change: Some(Set(it)) } => resolver.larder_path(&mut it.path),
         Command::Snapshot(it) => snapshot(resolver, it),
         Command::Up(_)
+        | Command::Stop(_)
         | Command::Status { .. }
         | Command::Top { .. }
         | Command::Locks

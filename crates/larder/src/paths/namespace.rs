@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Maps URIs to Larder paths, using the mounts of the running server. This module performs no I/O.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::collections::BTreeSet;
 
 use larder_control::StatusDocument;
-use larder_core::{MountName, SnapshotName, StoreKind};
+use larder_core::{MountName, MountPoint, SnapshotName, StoreKind};
 use larder_ufs::location::redact_credentials;
 
 use crate::exit::{CliError, CliResult};
@@ -14,17 +14,14 @@ use crate::exit::{CliError, CliResult};
 pub(super) struct Namespace {
     /// The name and canonical store URI of each mount, except snapshots.
     stores: Vec<(String, String)>,
-    pub(super) mount_point: Option<PathBuf>,
+    pub(super) mount_point: Option<MountPoint>,
 }
 
 impl From<StatusDocument> for Namespace {
     fn from(status: StatusDocument) -> Self {
+        let mount_point = status.mount_point();
         let mounts = status.mounts.into_iter().filter(|it| it.kind != StoreKind::Snapshot);
-        let fuse = status.faces.into_iter().find(|it| it.face == "fuse");
-        Self {
-            stores: mounts.map(|it| (it.name.to_string(), it.uri)).collect(),
-            mount_point: fuse.map(|it| it.address.into()),
-        }
+        Self { stores: mounts.map(|it| (it.name.to_string(), it.uri)).collect(), mount_point }
     }
 }
 

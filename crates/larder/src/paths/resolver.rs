@@ -163,6 +163,7 @@ impl<'a> Resolver<'a> {
             return self.under_mount_point(text);
         }
         if let Ok(Some(other)) = self.under_mount_point(text)
+            && Path::new(&other) != Path::new(text)
             && self.namespace()?.has_mount(first_name(&other))
         {
             warn(text, name, &other);
@@ -218,9 +219,9 @@ impl<'a> Resolver<'a> {
             return Ok(None);
         };
         let Some(point) = larder_mount_point(&local) else { return Ok(None) };
-        if self.namespace()?.mount_point.as_ref() != Some(&point) {
+        let Some(own) = self.namespace()?.mount_point.as_ref().filter(|it| it.path == point) else {
             return Ok(None);
-        }
+        };
         let invalid = |why| CliError::usage(format!("{text} {why}"));
         let below = local.strip_prefix(&point).unwrap_or(&local);
         // The name before `..` may be a symbolic link, so removing both could change the meaning.
@@ -229,7 +230,7 @@ impl<'a> Resolver<'a> {
         }
         let below = below.to_str().ok_or_else(|| invalid("is not a valid UTF-8 path"))?;
         let is_directory = !below.is_empty() && (text.ends_with('/') || ends_with_dots(text));
-        Ok(Some(format!("/{below}{}", if is_directory { "/" } else { "" })))
+        Ok(Some(own.larder_path(below) + if is_directory { "/" } else { "" }))
     }
 
     fn namespace(&mut self) -> CliResult<&Namespace> {
@@ -243,7 +244,7 @@ impl<'a> Resolver<'a> {
 
 /// Makes the path `text` absolute without accessing it. Leading `..` components can be resolved
 /// exactly, because the working directory's path contains no symbolic links.
-pub(super) fn absolute(text: &str) -> Option<PathBuf> {
+pub(crate) fn absolute(text: &str) -> Option<PathBuf> {
     let mut path = if text.starts_with('/') { PathBuf::new() } else { env::current_dir().ok()? };
     let mut parts = Path::new(text).components().filter(|it| *it != Component::CurDir).peekable();
     while parts.next_if_eq(&Component::ParentDir).is_some() {

@@ -2,12 +2,13 @@
 //! Announces readiness: as text on stderr, as JSON on stdout with `--json`, and to systemd.
 
 use larder_client::Filesystem;
-use larder_control::FrontEndAddress;
+use larder_control::{FrontEndAddress, Verdict};
 use larder_core::ByteSize;
 use serde::Serialize;
 
 use super::{caches::ResolvedCache, front_ends::FrontEnds};
 use crate::{
+    diagnosis::host,
     logging::LogGuard,
     machine::notify_ready,
     output::{self, Format},
@@ -39,6 +40,11 @@ pub(super) fn started(
     caches: &[ResolvedCache],
     format: Format,
 ) {
+    caches.iter().for_each(ResolvedCache::warn_if_unsuitable);
+    let descriptors = host::descriptors();
+    if descriptors.verdict == Verdict::Warn {
+        tracing::warn!("{}", descriptors.finding);
+    }
     let credentials = front_ends.credentials.display().to_string();
     for face in &front_ends.addresses {
         log.print(&format!("{:8} {}", face.face, face.address));

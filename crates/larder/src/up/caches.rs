@@ -28,6 +28,20 @@ impl ResolvedCache {
     pub(super) fn usable_size(&self) -> ByteSize {
         DiskInfo::inspect(&self.path).map_or(self.size, |disk| self.size.min(disk.total))
     }
+
+    /// Warns if the directory will not hold or serve what its user expects.
+    pub(super) fn warn_if_unsuitable(&self) {
+        let Ok(disk) = DiskInfo::inspect(&self.path) else { return };
+        let path = self.path.display();
+        if disk.is_remote() {
+            let kind = &disk.kind;
+            tracing::warn!(%path, "a cache on {kind} is slow; choose a local disk with --cache");
+        }
+        if self.size > disk.total {
+            let (size, total) = (self.size, disk.total);
+            tracing::warn!(%path, "the cache's size of {size} exceeds its disk of {total}");
+        }
+    }
 }
 
 /// Returns the configured cache directories, or the default one in the state directory.
@@ -36,7 +50,7 @@ pub(super) fn resolve(
     state: &StateDirectory,
 ) -> Result<Vec<ResolvedCache>> {
     let mut wanted: Vec<(PathBuf, Option<ByteSize>)> =
-        configured.iter().map(|cache| (cache.path.clone(), cache.size)).collect();
+        configured.iter().map(|cache| (cache.path.clone(), cache.size())).collect();
     if wanted.is_empty() {
         wanted.push((state.path("cache"), None));
     }

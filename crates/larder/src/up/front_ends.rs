@@ -105,7 +105,7 @@ impl FrontEnds {
         let waiting = Arc::new(StagingBacklog::new(state.path(STAGING), state.path(UPLOADS)));
         let keeps_mount = takeover.keeps_mount;
         let write_back = WriteBack::new(config, &components)?;
-        let settings = fuse_settings(config, state, &components, Arc::clone(&write_back));
+        let settings = fuse_settings(effective, state, &components, Arc::clone(&write_back));
         let fuse =
             mount_fuse(config, settings, &components, Arc::clone(&waiting), takeover).await?;
         let control = control.with_volumes(volumes(config, &components, fuse.as_ref())?);
@@ -304,9 +304,17 @@ fn addresses(
         ("http", url(tls.http.is_some(), http.address())),
         ("control", control.path().display().to_string()),
     ];
-    let fuse = fuse.map(|it| ("fuse", it.front_end.mountpoint().display().to_string()));
-    let all = listeners.into_iter().chain(fuse);
-    all.map(|(face, address)| FrontEndAddress { face: face.to_owned(), address }).collect()
+    let listeners = listeners.map(|(face, address)| FrontEndAddress {
+        face: face.to_owned(),
+        address,
+        root: None,
+    });
+    let fuse = fuse.map(|it| FrontEndAddress {
+        face: "fuse".to_owned(),
+        address: it.front_end.mountpoint().display().to_string(),
+        root: it.root.clone(),
+    });
+    listeners.into_iter().chain(fuse).collect()
 }
 
 fn s3_front_end(
@@ -373,7 +381,7 @@ fn catch_up(components: &ServerComponents) -> impl Future<Output = Result<()>> +
 }
 
 fn fuse_settings(
-    config: &Config,
+    EffectiveConfig { config, view, .. }: &EffectiveConfig,
     state: &StateDirectory,
     components: &ServerComponents,
     write_back: Arc<WriteBack>,
@@ -389,6 +397,7 @@ fn fuse_settings(
         metadata: config.fuse.metadata,
         owners: config.fuse.owners,
         trash: config.fuse.trash.clone(),
+        view: view.clone(),
         // A writable mount can be added at any time.
         staging: Some(state.path(STAGING)),
         keep_free_percent: config.general.keep_free_percent.unwrap_or(0),

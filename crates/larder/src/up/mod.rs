@@ -2,7 +2,7 @@
 //! `larder up`: runs the whole server in one process, from validation to the final flush.
 //!
 //! Startup runs the cheap checks, locks the state directory, starts the worker and then the front
-//! ends, and finally reports readiness. Stores are probed concurrently and never delay startup.
+//! ends, and finally reports readiness. Stores are probed concurrently (`probe`).
 //!
 //! Shutdown runs in reverse order. After [`STOP_WAIT_MAX`], or on a second signal, the process
 //! exits immediately, as if it had been killed. The only cost is lower performance on the next
@@ -17,6 +17,7 @@ mod auth;
 mod caches;
 mod cluster;
 mod components;
+pub(crate) mod detach;
 mod feeds;
 mod front_ends;
 mod handover;
@@ -43,12 +44,14 @@ mod write_back;
 
 use std::{sync::Arc, time::Duration};
 
+use futures::{TryFutureExt, future::OptionFuture};
 use larder_client::{
     Filesystem, FilesystemParts, MountRecord,
     access::{AccessLog, AccessLogTarget},
     rights::ReplicatedKeyStore,
 };
 use larder_core::{Clock, MachineSize, MemoryBudget, Metrics, background::spawn_service};
+use larder_fuse::MountWatch;
 use larder_fuse::waiting_reads_max;
 use larder_jobs::Jobs;
 use larder_mounts::{InitialMounts, MountRegistry, MountUsers};
@@ -65,18 +68,17 @@ pub(crate) use mounts::{add_saved_mounts, open_stores};
 pub(crate) use precondition_probe::probe_preconditions;
 pub(crate) use preflight::run as preflight;
 pub(crate) use schedules::warnings as schedule_warnings;
+pub(crate) use takeover::detach_all;
 pub(crate) use validation::check;
 
 use crate::{
-    arguments::Up,
     config::Config,
     effective::EffectiveConfig,
     exit::{CliError, CliResult},
     logging::{self, LogGuard},
-    machine::{
-        DeferredSignals, default_budget, disable_huge_pages, memory_limit, raise_descriptor_limit,
-    },
+    machine::{DeferredSignals, disable_huge_pages, raise_descriptor_limit},
     output::Format,
+    server_arguments::Up,
     state::{JOBS, STORES, StateDirectory, UPLOADS},
 };
 use components::ServerComponents;
@@ -174,7 +176,8 @@ fn run_with(
             takeover.mark(point)?;
         }
         let descriptors = descriptors.soft;
-        let context = ServeContext { log, effective, state, zone, descriptors, format, hangups };
+        let context =
+            ServeContext { log, options, effective, state, zone, descriptors, format, hangups };
         serve(context, takeover, &mut signals).await
     });
     if matches!(outcome, Ok(Ending::HandOver | Ending::KeepMount | Ending::Restart)) {
@@ -189,6 +192,7 @@ fn run_with(
 /// The inputs of `serve`.
 struct ServeContext<'a> {
     log: &'a LogGuard,
+    options: &'a Up,
     effective: EffectiveConfig,
     state: StateDirectory,
     zone: String,
@@ -202,7 +206,8 @@ async fn serve(
     takeover: Takeover,
     signals: &mut ShutdownSignals,
 ) -> CliResult<Ending> {
-    let ServeContext { log, effective, state, zone, descriptors, format, mut hangups } = context;
+    let ServeContext { log, options, effective, state, zone, descriptors, format, mut hangups } =
+        context;
     let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
     let state = Arc::new(state);
     let caches = caches::resolve(&effective.config.cache, &state)?;
@@ -215,31 +220,34 @@ async fn serve(
     let seams = StoreContext::new(clock, metrics, budget);
     seams.capabilities.persist_to(&state.path(STORES), &seams.clock);
     let initial = mounts::open(&effective, &seams)?;
-    let mut probes = StartupProbes::spawn(&initial.configured_stores(), takeover.store_rejection());
+    let rejection = takeover.store_rejection();
+    let mut probes = StartupProbes::start(&initial.configured_stores(), rejection, options).await?;
     let components = open(config, &state, (&caches, descriptors), initial, seams).await?;
     let ServerComponents { worker, filesystem, jobs, mounts, .. } = components.clone();
-    let listed = mounts.start(takeover.store_rejection()).await;
+    let listed = mounts.start(rejection).await;
     listed.map_err(|error| CliError::from_location_error(&error))?;
     let (cluster, secret) = cluster.map(|cluster| cluster.start(&components)).unzip();
     let secret = secret.flatten();
-    let joined = tokio::select! {
-        joined = mounts.wait_for_first() => joined.map_err(CliError::from),
+    let prepared = mounts.wait_for_first().err_into().and_then(|()| probes.check(&worker));
+    let prepared = tokio::select! {
+        prepared = prepared => prepared,
         () = signals.next() => {
             worker::close(worker).await;
             return Ok(takeover.abandon());
         }
     };
-    let started = match joined.and_then(|()| probes.check_completed(&worker)) {
+    let started = match prepared {
         Ok(()) => FrontEnds::start(&effective, secret, &state, components.clone(), takeover).await,
         Err(failure) => Err(failure),
     };
     let outcome = match started {
         Ok(mut front_ends) => {
+            detach::leave_session(options);
             announce::started(log, &front_ends, &filesystem, &caches, format);
             let reloader =
                 admin::start((&effective, &caches), &state, log, &front_ends, components.clone());
-            let job_tasks = schedules::start(&jobs, schedules);
-            let end = wait_for_shutdown(&mut front_ends, &mut probes, &worker, signals);
+            let job_tasks = schedules::start(&jobs, schedules, effective.mount_point());
+            let end = wait_for_shutdown(&mut front_ends, &mut probes, &worker, signals, options);
             let outcome = tokio::select! {
                 outcome = end => outcome,
                 () = reloader.run(&mut hangups) => Ok(Ending::Stop),
@@ -381,8 +389,7 @@ fn machine_size(config: &Config) -> MachineSize {
 }
 
 fn memory_budget(config: &Config) -> MemoryBudget {
-    let set = config.general.memory_budget;
-    MemoryBudget::new(set.unwrap_or_else(|| default_budget(&memory_limit())).0)
+    MemoryBudget::new(config.general.memory_budget().0)
 }
 
 /// Waits for a shutdown signal or the end of a `larder leave` handover. Returns an error if a front
@@ -392,9 +399,13 @@ async fn wait_for_shutdown(
     probes: &mut StartupProbes,
     worker: &Worker,
     signals: &mut ShutdownSignals,
+    options: &Up,
 ) -> CliResult<Ending> {
+    let mount = front_ends.mount_watch().filter(|_| options.stop_on_unmount);
+    let unmounted = OptionFuture::from(mount.as_ref().map(MountWatch::wait_for_end));
     tokio::select! {
         outcome = front_ends.wait_for_shutdown(signals) => outcome,
+        Some(()) = unmounted => Ok(Ending::Stop),
         failure = probes.wait_for_failure(worker) => Err(failure),
         () = worker.wait_until_left() => Ok(Ending::Stop),
     }

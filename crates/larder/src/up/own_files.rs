@@ -21,10 +21,8 @@ use std::{
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
-use crate::machine::OpenDescriptors;
+use crate::{machine::OpenDescriptors, state::OUTPUT};
 
-/// The file in the state directory that replaces a stdout or stderr on the mount.
-const OUTPUT: &str = "output.log";
 /// Interval between checks that a descriptor has been replaced.
 const STEP: Duration = Duration::from_micros(200);
 

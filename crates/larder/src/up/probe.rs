@@ -5,6 +5,8 @@
 //! to cached data. A permanent failure aborts startup if it is detected before startup completes.
 //! If it is detected later, the process shuts down gracefully. A server that has taken over a mount
 //! or listeners only reports the failure, because it would break the clients of all other stores.
+//!
+//! Nobody watches a detached server, so it waits for the probes before it reports that it is ready.
 
 use std::{error::Error as _, time::Duration};
 
@@ -14,18 +16,38 @@ use larder_ufs::CredentialsPending;
 use larder_worker::{OpenedMount, Worker};
 use tokio::sync::mpsc;
 
-use crate::exit::{CliError, CliResult};
+use crate::{
+    exit::{CliError, CliResult, Exit},
+    server_arguments::Up,
+};
 
 /// Delay between probes while the instance metadata service may still be starting.
 const CREDENTIALS_POLL: Duration = Duration::from_secs(1);
+/// How long a store that is required may be unavailable at startup.
+const REQUIRED_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Delay between the probes of such a store.
+const REQUIRED_POLL: Duration = Duration::from_secs(1);
 
 /// The startup probes in flight.
 #[derive(Debug)]
-pub(super) struct StartupProbes(mpsc::Receiver<(MountName, ProbeResult)>);
+pub(super) struct StartupProbes {
+    results: mpsc::Receiver<(MountName, ProbeResult)>,
+    /// Whether startup waits for all results.
+    delays_startup: bool,
+}
 
 impl StartupProbes {
     /// Probes every store, each in its own task.
-    pub(super) fn spawn(stores: &[OpenedMount], rejection: Rejection) -> Self {
+    /// Fails if the `options` require the stores, and one does not answer.
+    pub(super) async fn start(
+        stores: &[OpenedMount],
+        rejection: Rejection,
+        options: &Up,
+    ) -> CliResult<Self> {
+        let is_first_server = rejection == Rejection::Fatal;
+        if is_first_server && options.require_stores {
+            require(stores).await?;
+        }
         let soften = move |result| match result {
             ProbeResult::Rejected(error) if rejection == Rejection::Reported => {
                 ProbeResult::Unavailable(error)
@@ -46,12 +68,23 @@ impl StartupProbes {
                 }
             });
         }
-        Self(receiver)
+        Ok(Self { results: receiver, delays_startup: is_first_server && options.detached })
     }
 
-    /// Handles the results received so far. Fails if a store reported a permanent error.
-    pub(super) fn check_completed(&mut self, worker: &Worker) -> CliResult {
-        while let Ok((mount, result)) = self.0.try_recv() {
+    /// Handles the results that startup depends on. Fails if a store reported a permanent error.
+    pub(super) async fn check(&mut self, worker: &Worker) -> CliResult {
+        if self.delays_startup {
+            return self.wait_for_all(worker).await;
+        }
+        while let Ok((mount, result)) = self.results.try_recv() {
+            handle_result(&mount, result, worker)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for all probes, or until a store reports a permanent error.
+    async fn wait_for_all(&mut self, worker: &Worker) -> CliResult {
+        while let Some((mount, result)) = self.results.recv().await {
             handle_result(&mount, result, worker)?;
         }
         Ok(())
@@ -59,13 +92,38 @@ impl StartupProbes {
 
     /// Resolves when a store reports a permanent error, and never otherwise.
     pub(super) async fn wait_for_failure(&mut self, worker: &Worker) -> CliError {
-        while let Some((mount, result)) = self.0.recv().await {
-            if let Err(failure) = handle_result(&mount, result, worker) {
-                return failure;
+        match self.wait_for_all(worker).await {
+            Ok(()) => std::future::pending().await,
+            Err(failure) => failure,
+        }
+    }
+}
+
+/// Waits until each store answers.
+/// Fails if one reports a permanent error, or stays unavailable.
+async fn require(stores: &[OpenedMount]) -> CliResult {
+    let clock = Clock::system();
+    for store in stores {
+        let uri = &store.record.uri;
+        loop {
+            match probe_store(store).await {
+                ProbeResult::Reachable => break,
+                ProbeResult::Unavailable(error) if error.is_by_store_policy() => break,
+                ProbeResult::Unavailable(error) if clock.elapsed() > REQUIRED_WAIT_MAX => {
+                    let remedy = "to mount without waiting for the store, add the option bg";
+                    return Err(CliError::new(
+                        Exit::Unavailable,
+                        format!("{uri}: {error}; {remedy}"),
+                    ));
+                }
+                ProbeResult::Unavailable(_) => clock.sleep(REQUIRED_POLL).await,
+                ProbeResult::Rejected(error) => {
+                    return Err(CliError::from_location_error(&error.context(uri)));
+                }
             }
         }
-        std::future::pending().await
     }
+    Ok(())
 }
 
 /// Handles one result. A permanent error is fatal; a transient one is logged, and shown in the

@@ -45,8 +45,8 @@ const CHECK_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How this process was started.
 #[derive(Debug)]
 pub(super) struct Invocation {
-    binary: PathBuf,
-    arguments: Vec<OsString>,
+    pub(super) binary: PathBuf,
+    pub(super) arguments: Vec<OsString>,
     inherited: OpenDescriptors,
 }
 

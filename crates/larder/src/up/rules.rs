@@ -67,7 +67,7 @@ pub(super) fn check(config: &Config) -> Result<()> {
 
 /// Returns the total cache capacity, if every cache directory has a configured size.
 fn capacity(config: &Config) -> Option<ByteSize> {
-    let add = |sum: u64, cache: &Cache| Some(sum.saturating_add(cache.size?.0));
+    let add = |sum: u64, cache: &Cache| Some(sum.saturating_add(cache.size()?.0));
     config.cache.iter().try_fold(0, add).filter(|_| !config.cache.is_empty()).map(ByteSize)
 }
 

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Converts `[[sync]]`, `[[check]]` and `[[load]]` tables into scheduled jobs.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use larder_control::job::{CopySpec, JobKind, JobOptions, TableOptions};
-use larder_core::{Error, Path, Result};
+use larder_core::{Error, MountPoint, Path, Result};
 use larder_jobs::{JobSpec, Jobs, Schedule};
 use larder_mounts::MountSelector;
 use tokio::task::JoinSet;
@@ -17,7 +17,6 @@ const EVERY_MIN: Duration = Duration::from_secs(1);
 /// The configuration that the job scheduler needs.
 pub(super) struct ScheduleConfig {
     schedules: Vec<Schedule>,
-    mountpoint: Option<PathBuf>,
     warnings: Vec<String>,
 }
 
@@ -38,8 +37,7 @@ pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
     });
     let schedules =
         config.sync.iter().map(one).chain(checks).chain(loads).collect::<Result<_>>()?;
-    let (mountpoint, warnings) = (config.fuse.mountpoint.clone(), warnings(config).collect());
-    Ok(ScheduleConfig { schedules, mountpoint, warnings })
+    Ok(ScheduleConfig { schedules, warnings: warnings(config).collect() })
 }
 
 /// Returns a warning for each scheduled sync whose limit of removals has no unit.
@@ -48,11 +46,15 @@ pub(crate) fn warnings(config: &Config) -> impl Iterator<Item = String> {
 }
 
 /// Runs existing jobs and starts scheduled ones, until the returned set is dropped.
-pub(super) fn start(jobs: &Jobs, config: ScheduleConfig) -> JoinSet<()> {
-    let ScheduleConfig { schedules, mountpoint, warnings } = config;
+pub(super) fn start(
+    jobs: &Jobs,
+    config: ScheduleConfig,
+    mount_point: Option<MountPoint>,
+) -> JoinSet<()> {
+    let ScheduleConfig { schedules, warnings } = config;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    if let Some(mountpoint) = mountpoint {
-        jobs.set_mountpoint(mountpoint);
+    if let Some(mount_point) = mount_point {
+        jobs.set_mountpoint(mount_point);
     }
     let (mut tasks, uid) = (jobs.spawn(), rustix::process::geteuid().as_raw());
     for schedule in schedules {

@@ -15,7 +15,7 @@ use std::{
 
 use larder_client::{Filesystem, MountRecord};
 use larder_control::MountContinuity;
-use larder_core::{Error, Result, TaskKind, listen::bind_error};
+use larder_core::{Error, MountName, Result, TaskKind, listen::bind_error};
 use larder_csi::{KeyMountParts, KeyMounts, detach_key_mounts};
 use larder_fuse::{BareMountpoint, FuseFrontEnd};
 use larder_http::PublicFrontEnd;
@@ -167,7 +167,7 @@ impl Takeover {
     ) -> Result<KeptMount> {
         let (bare, is_known) = self.open_bare(mountpoint)?;
         if let Some(bare) = &bare {
-            bare.guard(&writable_names(&filesystem.mounts()));
+            bare.guard(&placeholder_names(&filesystem.mounts(), settings.view.root.as_ref()));
         }
         let served = Arc::clone(filesystem);
         let mounted = match self.inherited.take_mount(None) {
@@ -199,7 +199,8 @@ impl Takeover {
             runtime,
         };
         let key_mounts = Arc::new(KeyMounts::start(parts, &mut self.inherited, &mut self.own));
-        Ok(KeptMount { front_end, key_mounts, is_kept, bare: bare.map(Arc::new) })
+        let root = settings.view.root.clone();
+        Ok(KeptMount { front_end, key_mounts, root, is_kept, bare: bare.map(Arc::new) })
     }
 
     /// Opens the directory below the mount, and returns whether this node has mounted on it before.
@@ -239,7 +240,7 @@ impl Takeover {
 }
 
 /// Detaches the main mount at `mountpoint` and the mounts of all keys, which nobody serves.
-pub(super) fn detach_all(mountpoint: &Path) {
+pub(crate) fn detach_all(mountpoint: &Path) {
     detach_key_mounts(mountpoint, &[]);
     larder_fuse::detach_mount(mountpoint);
 }
@@ -248,6 +249,8 @@ pub(super) fn detach_all(mountpoint: &Path) {
 pub(super) struct KeptMount {
     pub(super) front_end: FuseFrontEnd,
     pub(super) key_mounts: Arc<KeyMounts>,
+    /// The mount whose files are at the mount point, if that does not list all mounts.
+    pub(super) root: Option<MountName>,
     is_kept: bool,
     bare: Option<Arc<BareMountpoint>>,
 }
@@ -284,14 +287,17 @@ impl KeptMount {
     pub(super) fn observer(&self) -> TableObserver {
         let (updater, bare, mut guarded) = (self.front_end.updater(), self.bare.clone(), None);
         let key_mounts = Arc::clone(&self.key_mounts);
+        let root = self.root.clone();
         Box::new(move |mounts: &[MountRecord]| {
             key_mounts.refresh();
-            let writable = writable_names(mounts);
-            if let Some(bare) = bare.as_ref().filter(|_| guarded.as_ref() != Some(&writable)) {
-                bare.guard(&writable);
-                guarded = Some(writable.clone());
+            let names = placeholder_names(mounts, root.as_ref());
+            if let Some(bare) = bare.as_ref().filter(|_| guarded.as_ref() != Some(&names)) {
+                bare.guard(&names);
+                guarded = Some(names);
             }
-            let error = updater.update(!writable.is_empty()).err()?;
+            let is_shown = |it: &&MountRecord| root.as_ref().is_none_or(|root| *root == it.name);
+            let error =
+                updater.update(mounts.iter().filter(is_shown).any(|it| it.is_writable)).err()?;
             Some(format!(
                 "the FUSE mount stays read-only until Larder is stopped and started, because \
                  remounting it failed: {error}"
@@ -300,8 +306,13 @@ impl KeptMount {
     }
 }
 
-fn writable_names(mounts: &[MountRecord]) -> Vec<String> {
-    mounts.iter().filter(|it| it.is_writable).map(|it| it.name.to_string()).collect()
+/// Returns the writable mounts that are directories in the mount point.
+fn placeholder_names(mounts: &[MountRecord], root: Option<&MountName>) -> Vec<String> {
+    mounts
+        .iter()
+        .filter(|it| it.is_writable && root.is_none())
+        .map(|it| it.name.to_string())
+        .collect()
 }
 
 /// Returns whether a listener on `bound` is what the setting `wanted` asks for. Port 0 stands for

@@ -63,7 +63,7 @@ pub(super) fn check_change(new: &EffectiveConfig, running: &Predecessor) -> Resu
     config.cluster.key_file.as_deref().map(ClusterKey::read).transpose()?;
     for cache in &config.cache {
         let sized = |capacity| DirectoryOptions { path: cache.path.clone(), capacity }.check();
-        cache.size.map_or(Ok(()), sized)?;
+        cache.size().map_or(Ok(()), sized)?;
     }
     for (name, flag, address) in listeners(config) {
         let is_own = |error: &io::Error| {

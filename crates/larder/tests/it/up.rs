@@ -331,7 +331,7 @@ fn mounted_home_directory_hides_larder_directories() {
     assert_eq!((added.code, code), (0, 0), "{} {log}", added.stderr);
     assert_eq!((key.code, key.stdout.as_str()), (3, ""), "{}", key.stderr);
     let is_ours = |line: &str| {
-        ["mnt", "cache", "later", ".local/state/larder"].iter().any(|own| line.starts_with(own))
+        ["mnt", "cache", "later", ".local/state/larder/"].iter().any(|own| line.starts_with(own))
     };
     assert!(
         listed.stdout.contains("data/x\n") && !listed.stdout.lines().any(is_ours),

@@ -20,7 +20,7 @@ pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {
     let mut checks = vec![disks::unwritable_state(state).unwrap_or_else(|| {
         Check::new(Verdict::Ok, "state", format!("{}: larder is not running", state.display()))
     })];
-    let mut caches: Vec<_> = config.cache.iter().map(|it| (it.path.clone(), it.size)).collect();
+    let mut caches: Vec<_> = config.cache.iter().map(|it| (it.path.clone(), it.size())).collect();
     if caches.is_empty() {
         caches.push((state.join("cache"), None));
     }

@@ -147,7 +147,7 @@ async fn additions(
     let disks = || status.workers.iter().flat_map(|worker| &worker.disks);
     for cache in config.cache.iter().filter(|_| is_other_file || !overrides.cache.is_empty()) {
         if !disks().any(|disk| absolute(&disk.directory).ok() == absolute(&cache.path).ok()) {
-            checks.push(disks::cache(&cache.path, cache.size));
+            checks.push(disks::cache(&cache.path, cache.size()));
         }
     }
     config.mount.retain(|mount| {

@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `larder stop`: uploads what is queued, ends the server, and waits until it has exited.
+
+use std::{fs, path::Path, time::Duration};
+
+use larder_client::waiting::WaitingState;
+use larder_control::{ControlClient, ControlError};
+use larder_core::{Clock, ErrorKind};
+use larder_keeper::KeeperLink;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{failed_uploads::shell_quote, server};
+use crate::{
+    exit::{CliError, CliResult, Exit},
+    machine::is_alive,
+    server_arguments::StopArgs,
+    state::StateDirectory,
+    up,
+};
+
+/// The polling interval.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for files that are being closed.
+const CLOSE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long a forced stop waits before it kills the server.
+const FORCED_WAIT_MAX: Duration = Duration::from_secs(20);
+
+pub(super) async fn run(state: &Path, arguments: &StopArgs) -> CliResult {
+    let pid = match ControlClient::connect(state).await {
+        Ok(control) => control.pid(),
+        Err(ControlError::NotRunning(_)) if larder_keeper::is_holding(state) => {
+            return release_keeper(state, arguments);
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let pid = pid.ok_or_else(|| {
+        CliError::failed("the server runs in another container; stop that container instead")
+    })?;
+    if !arguments.force {
+        save_files(state).await.map_err(|error| {
+            let remedy = "the server keeps running; try again, or use --force";
+            CliError::new(error.exit, format!("{}; {remedy}", error.message))
+        })?;
+    }
+    signal(pid, Signal::TERM)?;
+    let clock = Clock::system();
+    while !has_exited(pid) {
+        if arguments.force && clock.elapsed() > FORCED_WAIT_MAX {
+            signal(pid, Signal::KILL)?;
+            return wait_and_release(pid, state, arguments).await;
+        }
+        clock.sleep(INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Waits until the stores have every file that programs have written on the mount.
+async fn save_files(state: &Path) -> CliResult {
+    let clock = Clock::system();
+    loop {
+        flush(state).await?;
+        let waiting = server::status(state).await?.waiting.unwrap_or_default();
+        let files = &waiting.files.oldest;
+        let is_unsaved = |it| matches!(it, WaitingState::Open | WaitingState::Refused);
+        match files.iter().find(|it| is_unsaved(it.state)) {
+            Some(file) if clock.elapsed() > CLOSE_WAIT_MAX => {
+                let path = shell_quote(file.path.as_deref().unwrap_or("a file"));
+                return Err(match &file.why {
+                    Some(why) => {
+                        CliError::new(Exit::Unavailable, format!("cannot upload {path}: {why}"))
+                    }
+                    None => CliError::new(Exit::InUse, format!("a program is writing {path}")),
+                });
+            }
+            None if files.iter().all(|it| it.state != WaitingState::Sending) => return Ok(()),
+            Some(_) | None => clock.sleep(INTERVAL * 5).await,
+        }
+    }
+}
+
+/// Waits for the files that write-back has queued. Releases up to 0.4.0 have none.
+pub(super) async fn flush(state: &Path) -> CliResult {
+    match server::post_long_running(state, "/v1/flush", &serde_json::json!({})).await {
+        Err(ControlError::Error(error)) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+fn signal(pid: u32, signal: Signal) -> CliResult {
+    let Some(process) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(()) };
+    match kill_process(process, signal) {
+        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        Err(error) => {
+            Err(CliError::new(Exit::Denied, format!("cannot stop process {pid}: {error}")))
+        }
+    }
+}
+
+/// Returns whether all threads have exited, so that the locks and ports are free.
+fn has_exited(pid: u32) -> bool {
+    let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    !is_alive(pid) && threads() <= 1
+}
+
+async fn wait_and_release(pid: u32, state: &Path, arguments: &StopArgs) -> CliResult {
+    let clock = Clock::system();
+    while !has_exited(pid) && clock.elapsed() < FORCED_WAIT_MAX {
+        clock.sleep(INTERVAL).await;
+    }
+    release_keeper(state, arguments)
+}
+
+/// Ends the mount and frees the ports of a server that has crashed.
+fn release_keeper(state: &Path, arguments: &StopArgs) -> CliResult {
+    if !arguments.force {
+        return Err(CliError::new(
+            Exit::NotRunning,
+            "the server has ended without unmounting, so the stores may lack files; start it again \
+             and then stop it, or use --force",
+        ));
+    }
+    let _lock = StateDirectory::open(state)?;
+    let (keeper, mut holdings) = KeeperLink::open(state)?;
+    holdings.descriptors.clear();
+    keeper.release();
+    if let Some(mountpoint) = &holdings.mountpoint {
+        up::detach_all(mountpoint);
+    }
+    Ok(())
+}

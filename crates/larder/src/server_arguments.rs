@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Command-line definition of `larder up` and `larder stop`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::override_arguments::Overrides;
+
+/// Arguments of `up`.
+#[derive(Debug, Args)]
+pub(crate) struct Up {
+    #[command(flatten)]
+    pub(crate) overrides: Overrides,
+    /// Run in the background. Returns when the server is ready, or with the reason why it is not.
+    /// The log goes to output.log in the state directory.
+    #[arg(long, short, aliases = ["daemon", "background"], overrides_with = "detach")]
+    pub(crate) detach: bool,
+    /// Be the server of --detach: leave the session, and probe the stores before serving.
+    #[arg(long, hide = true)]
+    pub(crate) detached: bool,
+    /// Fail if a store is unavailable at startup.
+    #[arg(long, hide = true)]
+    pub(crate) require_stores: bool,
+    /// Stop when the FUSE file system is unmounted.
+    #[arg(long, hide = true)]
+    pub(crate) stop_on_unmount: bool,
+    /// Create the FUSE mount point and make it immutable, so that nothing can write to it while it
+    /// is unmounted. Requires root; undo with `chattr -i DIR`.
+    #[arg(long)]
+    pub(crate) mark_mountpoint: bool,
+    /// On SIGTERM, leave the FUSE mount with `larder csi` or `larder keep` for the next server,
+    /// which may run in another container. Unmounts if neither is running within 15 seconds.
+    #[arg(long)]
+    pub(crate) keep_mount: bool,
+    #[command(flatten)]
+    pub(crate) kubernetes: crate::up::KubernetesArgs,
+    /// Only check that this command could replace the running server, which is described in JSON.
+    #[arg(long, hide = true)]
+    pub(crate) preflight: Option<String>,
+}
+
+/// Stop the server, once the stores have all files.
+///
+/// Uploads what write-back has queued, unmounts, and returns when the server has exited. Fails and
+/// leaves the server running if an upload fails, or if a program has unsaved changes in a file.
+#[derive(Debug, Args)]
+pub(crate) struct StopArgs {
+    /// Directory that `larder mount` or fstab has mounted [default: the server of `larder up`].
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: Option<PathBuf>,
+    /// Stop in any case. Files that the stores lack stay in the state directory, and queued ones
+    /// are uploaded after the next start.
+    #[arg(long)]
+    pub(crate) force: bool,
+}

@@ -1,0 +1,120 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Starts the server of a standalone mount.
+
+use std::{
+    env,
+    path::{self, Path},
+    process::Command,
+    time::Duration,
+};
+
+use larder_control::ControlClient;
+use larder_core::{Clock, Result};
+use larder_ufs::location::redact_credentials;
+
+use super::{
+    location,
+    options::{MountOptions, UnknownOptions},
+    system_mount,
+};
+use crate::{
+    arguments::{ArgSources, GlobalArgs},
+    config::{ConfigLayers, ConfigSource},
+    exit::{CliError, CliResult, Exit},
+    mount_arguments::StandaloneArgs,
+    state::lock_holder,
+    up::detach::{self, Echo},
+};
+
+/// mount(8) runs its helpers without a `PATH`.
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// How long to wait for the server of the previous mount, which may still be uploading.
+const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The polling interval.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// Mounts a store, and returns when its files are there.
+pub(crate) async fn mount(
+    arguments: StandaloneArgs,
+    global: &GlobalArgs,
+    sources: &ArgSources,
+) -> CliResult {
+    let unknown = if arguments.is_sloppy { UnknownOptions::Ignore } else { UnknownOptions::Refuse };
+    let mut options = MountOptions::parse(&arguments.options, unknown)?;
+    // The variables name the user's main server.
+    let flag = |id, value: &Option<path::PathBuf>| {
+        let value = value.as_ref().filter(|_| sources.source_of(id) == ConfigSource::Flag);
+        value.and_then(|it| path::absolute(it).ok())
+    };
+    options.config = options.config.or(flag("config", &global.config));
+    let unusable = |error| CliError::from_location_error(&error);
+    let point = larder_fuse::resolve_mountpoint(&arguments.directory).map_err(unusable)?;
+    let command = server_command(&arguments.uri, &point, &options);
+    let mut command = command.map_err(unusable)?;
+    if arguments.is_fake {
+        return Ok(());
+    }
+    let state = options.state.or(flag("state", &global.state));
+    let state = state.map_or_else(|| location::claim_state(&point), Ok).map_err(unusable)?;
+    wait_for_predecessor(&point, &state).await?;
+    command.arg("--state").arg(&state);
+    detach::start(command, &state, Echo::Problems).await?;
+    system_mount::register_for_unmount(&redact_credentials(&arguments.uri), &point);
+    Ok(())
+}
+
+/// Returns the `larder up` that serves `uri` at `point`, without its state directory.
+fn server_command(uri: &str, point: &Path, options: &MountOptions) -> Result<Command> {
+    let name = location::mount_name(point);
+    let mut command = Command::new(env::current_exe().unwrap_or_else(|_| "larder".into()));
+    command.args(["up", "--stop-on-unmount", &format!("--mount={name}={uri}")]);
+    command.arg(format!("--fuse-root={name}")).arg("--fuse").arg(point).args(&options.flags);
+    command.args((!options.is_read_only).then(|| format!("--writable={name}")));
+    command.args(options.has_write_back.then(|| format!("--write-back={name}")));
+    command.args((!options.tolerates_outage).then_some("--require-stores"));
+    command.args(options.is_noexec.then_some("--fuse-noexec"));
+    // The default configuration file is that of the user's main server.
+    let config = options.config.as_deref().unwrap_or(Path::new("/dev/null"));
+    command.arg("--config").arg(config);
+    let mut layers = ConfigLayers::with_defaults();
+    layers.apply_file(config)?;
+    for section in ["s3", "http"] {
+        let is_default =
+            layers.tables_of(section)[0].source_of("listen") == Some(ConfigSource::Default);
+        if is_default && !options.has_flag(&format!("--{section}")) {
+            command.arg(format!("--{section}=127.0.0.1:0"));
+        }
+    }
+    for (variable, _) in env::vars_os() {
+        if variable.to_str().is_some_and(|it| it.starts_with("LARDER_") && it != "LARDER_LOG") {
+            command.env_remove(variable);
+        }
+    }
+    if env::var_os("PATH").is_none() {
+        command.env("PATH", DEFAULT_PATH);
+    }
+    command.env_remove("NOTIFY_SOCKET").current_dir("/");
+    Ok(command)
+}
+
+/// Waits for the server of a mount on `point` that has just been unmounted.
+/// Fails if that mount is still there.
+async fn wait_for_predecessor(point: &Path, state: &Path) -> CliResult {
+    let clock = Clock::system();
+    let shown = point.display();
+    if larder_fuse::is_mounted(point) && ControlClient::connect(state).await.is_ok() {
+        return Err(CliError::new(Exit::InUse, format!("{shown} is already mounted")));
+    }
+    while let Some(pid) = lock_holder(state) {
+        if clock.elapsed() > PREDECESSOR_WAIT_MAX {
+            let message = format!(
+                "the previous mount on {shown} still has open files or uploads (pid {pid}); wait, \
+                 or run `larder --state {} stop`",
+                state.display()
+            );
+            return Err(CliError::new(Exit::InUse, message));
+        }
+        clock.sleep(INTERVAL).await;
+    }
+    Ok(())
+}
