@@ -1,25 +1,26 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # Runs a shell script as root on Debian's Linux 6.1 under QEMU, without a network, and prints its
-# output. The script has BusyBox, FUSE and LARDER. `./check --full --only tools` installs the kernel.
+# output. The script has BusyBox, FUSE, autofs, LARDER, and each PROGRAM of this machine at its path.
+# `./check --full --only tools` installs the kernel.
 #
-#   old_kernel.sh DIR LARDER SCRIPT
+#   old_kernel.sh DIR LARDER SCRIPT [PROGRAM...]
 set -euo pipefail
-[ $# = 3 ] || { echo "usage: $0 DIR LARDER SCRIPT" >&2; exit 2; }
+[ $# -ge 3 ] || { echo "usage: $0 DIR LARDER SCRIPT [PROGRAM...]" >&2; exit 2; }
 tools=$(realpath "$(dirname "$0")/../../.tools/old-kernel")
 root=$1/root
 mkdir -p "$root"/{bin,dev,proc,sys,tmp}
 cp "$(find "$tools" -type f -path '*bin/busybox')" "$root/bin"
-cp "$(find "$tools" -name fuse.ko)" "$root"
+find "$tools" \( -name fuse.ko -o -name autofs4.ko \) -exec cp {} "$root" \;
 cp "$3" "$root/script"
 strip -o "$root/bin/larder" "$2"
-for library in $(ldd "$2" | grep -o '/[^ ]*'); do install -D "$library" "$root$library"; done
+for file in "${@:4}" $(ldd "$2" "${@:4}" | grep -oP '\s\K/\S+' | sort -u); do install -D "$file" "$root$file"; done
 cat >"$root/init" <<'EOF'
 #!/bin/busybox sh
 /bin/busybox --install -s /bin
 export PATH=/bin HOME=/tmp AWS_EC2_METADATA_DISABLED=true
 mount -t proc none /proc; mount -t sysfs none /sys; mount -t devtmpfs none /dev; mount -t tmpfs none /tmp
-insmod /fuse.ko; ip link set lo up; uname -r
+insmod /fuse.ko; insmod /autofs4.ko; ip link set lo up; uname -r
 sh /script
 poweroff -f
 EOF

@@ -2,6 +2,7 @@
 """Restarts where the kernel cannot resend requests, as on most managed clusters."""
 
 import concurrent.futures
+import glob
 import os
 import subprocess
 import threading
@@ -39,15 +40,46 @@ sleep 2; kill -STOP $server; sleep 1; kill -KILL $server; wait $server; up; wait
 [ "$(md5sum <mnt/lake/file)" = "$sum" ] && echo "mounted afresh"
 grep 'WARN\\|ERROR' log
 """
+# A direct map has the same kind of trigger as systemd's automount units.
+AUTOFS = """
+mkdir -p /etc /run /sbin /var /tmp/store; ln -s /run /var/run; mount -t tmpfs none /run; ln -s /proc/mounts /etc/mtab
+ln -s /bin/larder /sbin/mount.larder; ln -s /bin/larder /sbin/umount.larder
+cd /tmp; echo hello >store/file; echo 'automount: files' >/etc/nsswitch.conf
+printf '/- /tmp/direct --timeout=2\\n/auto /tmp/indirect --timeout=2\\n' >master
+echo '/data -fstype=larder :file:///tmp/store' >direct; echo 'data -fstype=larder :file:///tmp/store' >indirect
+setsid /usr/sbin/automount -f /tmp/master &
+for _ in $(seq 100); do [ "$(grep -c autofs /proc/mounts)" != 2 ] || break; sleep 1; done
+for round in 1 2; do
+    for path in /data /auto/data; do echo "round $round reads $(timeout 100 cat $path/file) in $path"; done
+    for _ in $(seq 100); do ps | grep -q '[l]arder up' || { echo "round $round has ended"; break; }; sleep 1; done
+done
+cat /var/lib/larder-mounts/*/output.log
+"""
+ON_LINUX_6_1 = pytest.mark.skipif(not (ROOT / ".tools/old-kernel/boot").exists(), reason="Linux 6.1 is not installed")
+
+
+def output_on_linux_6_1(directory, script, *programs):
+    (directory / "script").write_text(script)
+    command = [ROOT / "tests/testbed/old_kernel.sh", directory, BINARIES / "larder", directory / "script", *programs]
+    return subprocess.run(command, capture_output=True, text=True, errors="replace").stdout
 
 
 @FULL
+@ON_LINUX_6_1
 @pytest.mark.timeout(1000)
-@pytest.mark.skipif(not (ROOT / ".tools/old-kernel/boot").exists(), reason="Linux 6.1 is not installed")
+def test_autofs_mounts_on_access_and_again_after_its_timeout(tmp_path):
+    modules = glob.glob("/usr/lib/*/autofs/*.so")
+    output = output_on_linux_6_1(tmp_path, AUTOFS, "/usr/sbin/automount", "/bin/mount", "/bin/umount", *modules)
+    for number in (1, 2):
+        for event in ["reads hello in /data", "reads hello in /auto/data", "has ended"]:
+            assert f"round {number} {event}" in output, output
+
+
+@FULL
+@ON_LINUX_6_1
+@pytest.mark.timeout(1000)
 def test_on_linux_6_1_restarts_keep_the_mount_and_a_crash_hangs_nobody(tmp_path):
-    (tmp_path / "script").write_text(SCRIPT)
-    command = [ROOT / "tests/testbed/old_kernel.sh", tmp_path, BINARIES / "larder", tmp_path / "script"]
-    output = subprocess.run(command, capture_output=True, text=True, errors="replace").stdout
+    output = output_on_linux_6_1(tmp_path, SCRIPT)
     for line in ["6.1.0", "a crash breaks", "worker a saw no error", "worker b saw no error", "adopted 5 times",
                  "the reader got an error", "mounted afresh"]:
         assert line in output, output

@@ -3,13 +3,13 @@
 """Packages, installed by dpkg and rpm where only the test sees them. Most tests run the commands
 of the units with the user and the capabilities that they name; test_systemd.py runs systemd."""
 
+import contextlib
 import os
-import pathlib
-import subprocess
 
 import pytest
 from support.first_release import first  # noqa: F401
 from support.harness import FULL, free_port, until
+from support.hosts import Host
 from support.named_keys import get
 from support.packages import packages  # noqa: F401
 from support.stores import mount
@@ -17,21 +17,8 @@ from support.units import service, with_rights_of
 
 pytestmark = FULL
 
-OVERLAYS = """set -e; mount -t tmpfs none .; cd "$PWD"; mount -t tmpfs none /run; mount -t tmpfs none /mnt
-for it in etc usr var; do mkdir $it $it.work; mount -t overlay -o lowerdir=/$it,upperdir=$it,workdir=$it.work none /$it; done
-mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse; echo ready; exec cat"""
 
-
-class Machine:
-    def __init__(self, pid):
-        self.enter, self.root = ["nsenter", "--mount", "--target", str(pid)], pathlib.Path(f"/proc/{pid}/root")
-
-    def run(self, script):
-        environment = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/run"}
-        done = subprocess.run([*self.enter, "sh", "-ec", script], env=environment, capture_output=True, text=True)
-        assert done.returncode == 0, done
-        return done.stdout + done.stderr
-
+class Machine(Host):
     def start(self, larder, name, program="/usr/bin/larder"):
         unit = service(name)
         self.run(unit.get("ExecStartPre", "true").lstrip("-+"))
@@ -45,10 +32,8 @@ class Machine:
 
 @pytest.fixture
 def machine(tmp_path_factory):
-    with subprocess.Popen(["unshare", "--mount", "sh", "-c", OVERLAYS], cwd=tmp_path_factory.mktemp("layers"),
-                          stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
-        assert holder.stdout.readline() == b"ready\n"
-        yield Machine(holder.pid)
+    with contextlib.closing(Machine(tmp_path_factory.mktemp("layers"))) as made:
+        yield made
 
 
 def test_a_new_machine_serves_a_bucket(packages, machine, make_larder, origin, bucket):
@@ -68,6 +53,13 @@ def test_a_new_machine_serves_a_bucket(packages, machine, make_larder, origin, b
     assert machine.run("setpriv --reuid 4321 cat /mnt/larder/lake/a") == "hello"
     larder.stop()
     machine.run("dpkg --purge larder; test -s /var/lib/larder/credentials; test ! -e /usr/bin/larder; test ! -e /etc/larder/environment")
+
+
+def test_two_commands_put_a_bucket_at_a_path(packages, machine, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="a", Body=b"hello")
+    machine.environment |= {"AWS_ENDPOINT_URL": origin.url, **origin.environment()}
+    machine.run(f"dpkg -i {packages}/*.deb")
+    assert machine.run(f"mount --mkdir -t larder s3://{bucket} /mnt/data; cat /mnt/data/a; umount /mnt/data") == "hello"
 
 
 @pytest.mark.parametrize("install", ["dpkg -i *.deb", "rpm --dbpath /run/rpm --nodeps -U *.rpm"])

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
+"""A bucket at a path: by mount(8) and fstab, and by `larder mount` for a user without root."""
+
+import os
+import signal
+
+import pytest
+from support.harness import free_port, until
+from support.hosts import NOBODY, host, make_host  # noqa: F401
+
+MOUNT_FAILURE = 32
+
+
+@pytest.fixture
+def uri(host, origin, bucket):
+    host.run("mkdir /mnt/data")
+    for key in ["train/a.txt", "train/old/keep/b.txt", "train/old/c.txt", "other/d.txt"]:
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+    return f"s3://{bucket}/train"
+
+
+@pytest.mark.parametrize("kind", ["larder", "fuse.larder"])
+def test_fstab_puts_the_files_at_the_mount_point(host, uri, stored, kind):
+    options = "_netdev,nofail,noatime,x-systemd.automount,allow_other,uid=1234,gid=99,noexec"
+    host.run(f"echo '{uri} /mnt/data {kind} {options} 0 0' >/etc/fstab")
+    assert host.run("mount -a; mount -a; ls /mnt/data") == "a.txt\nold\n"
+    assert host.run("findmnt -no SOURCE /mnt/data; stat -c %u:%g /mnt/data") == f"{uri}\n1234:99\n"
+    host.environment["HOME"] = "/mnt/data"
+    host.run("cp /bin/true new; mkdir d; mv new a.txt d; ! d/new 2>/dev/null; rm d/new; mv d/a.txt b.txt; rmdir d", 1234)
+    assert host.run("cat b.txt; ls", 1234) == "train/a.txtb.txt\nold\n"
+    host.environment["HOME"] = "/"
+    host.run("umount /mnt/data; mount /mnt/data; test -s /mnt/data/b.txt; umount /mnt/data")
+    until(lambda: host.processes() == {})
+    assert stored()["train/b.txt"] == b"train/a.txt" and "train/a.txt" not in stored()
+
+
+def test_a_user_mounts_two_stores_and_commands_find_their_servers(host, uri, bucket, stored):
+    host.run(f"mkdir one 'my, two'; larder mount {uri} one; larder mount s3://{bucket}/other 'my, two' -o ro", NOBODY)
+    assert host.run("cat one/a.txt my*/d.txt; ! touch my*/new 2>/dev/null", NOBODY) == "train/a.txtother/d.txt"
+    assert host.run("larder cat ./one/a.txt; cd my*; larder cat d.txt", NOBODY) == "train/a.txtother/d.txt"
+    assert uri in host.run("larder --state one mount list", NOBODY)
+    again = host.attempt(f"larder mount {uri} one", NOBODY)
+    assert again.returncode == 7 and "already mounted" in again.stderr
+    host.run("larder stop one; fusermount3 -u my*", NOBODY)
+    until(lambda: host.processes() == {})
+
+
+@pytest.mark.parametrize("exclude", ["~/one/old/keep/", "one/old/keep/"])
+def test_a_removal_spares_what_is_excluded_by_its_local_path(host, uri, stored, exclude):
+    host.run(f"mkdir one; larder mount {uri} one; larder rm -r ~/one/old --exclude {exclude}", NOBODY)
+    assert [it for it in stored() if it.startswith("train/old/")] == ["train/old/keep/b.txt"]
+
+
+@pytest.mark.parametrize("options", ["write_back", "write_back,_netdev"])
+def test_umount_waits_for_write_back(host, uri, proxy, stored, options):
+    host.run(f"mount -t larder -o {options} {uri} /mnt/data")
+    proxy.faults({"match": {"method": "PUT", "path_contains": "result"}, "action": {"status": {"code": 403}}})
+    # A close waits for the store until that has passed its probe.
+    until(lambda: host.attempt("cp /etc/machine-id /mnt/data/result").returncode == 0)
+    refused = host.attempt("umount /mnt/data")
+    assert refused.returncode == MOUNT_FAILURE and "stays mounted" in refused.stderr
+    proxy.faults()
+    host.run("umount /mnt/data")
+    assert "train/result" in stored()
+
+
+def test_open_files_survive_a_restart_and_a_crash(host, uri):
+    host.run(f"mount -t larder {uri} /mnt/data")
+    with open(host.root / "mnt/data/a.txt", "rb", buffering=0) as file:
+        assert "mount was kept" in host.run("larder --state /mnt/data restart")
+        os.kill(host.servers()[0], signal.SIGKILL)
+        host.run(f"mount -t larder {uri} /mnt/data")
+        assert file.read() == b"train/a.txt"
+    assert host.run("ls /mnt/data; grep -c fuse.larder /proc/self/mountinfo") == "a.txt\nold\n1\n"
+
+
+def test_a_mount_that_cannot_work_fails_with_its_reason(host, uri):
+    closed = f"endpoint=http://127.0.0.1:{free_port()}"
+    for arguments, reason in [
+        ("s3://no-such-bucket /mnt/data", "no-such-bucket"),
+        (f"{uri} /mnt/data/missing", "does not exist"),
+        (f"{uri} /mnt/data -o alow_other", "did you mean 'allow_other'"),
+        (f"{uri} /mnt/data -o {closed}", "add the option bg"),
+    ]:
+        failed = host.attempt(f"mount -t larder {arguments}")
+        assert failed.returncode == MOUNT_FAILURE and reason in failed.stderr, failed
+        assert host.processes() == {}
+    assert "unavailable" in host.run(f"mount -t larder {uri} /mnt/data -o {closed},bg; findmnt /mnt/data")
