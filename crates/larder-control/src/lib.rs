@@ -36,5 +36,5 @@ pub use mounts::{MountChangeBody, MountChangeResult, MountListing, MountOperatio
 pub use problem::Problem;
 pub use requests::{ExplainResponse, WaitingRequest, WaitingRequests};
 pub use restart::{MountContinuity, ServerRun};
-pub use status::{FrontEndAddress, StatusDocument};
+pub use status::{FrontEndAddress, FuseFeature, StatusDocument};
 pub use volumes::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};

@@ -21,6 +21,17 @@ pub struct FrontEndAddress {
     pub root: Option<larder_core::MountName>,
 }
 
+/// A speed-up or a guarantee of the FUSE mount that depends on the kernel or on how Larder is run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FuseFeature {
+    /// Its name, such as `passthrough`.
+    pub name: String,
+    /// What it does for programs.
+    pub benefit: String,
+    /// Why this mount lacks it, and what would provide it. `None` if the mount has it.
+    pub missing: Option<String>,
+}
+
 /// The status of a process, as returned by `/api/v1/status` and `larder status --json`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StatusDocument {
@@ -39,6 +50,9 @@ pub struct StatusDocument {
     pub problems: Option<Vec<crate::HealthProblem>>,
     /// The address of each front end.
     pub faces: Vec<FrontEndAddress>,
+    /// What the FUSE mount has and lacks, if there is one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fuse_features: Vec<FuseFeature>,
     /// The mounts.
     pub mounts: Vec<MountRecord>,
     /// The status of each worker.

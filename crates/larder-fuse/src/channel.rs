@@ -39,6 +39,11 @@ const HEADER_BYTES: usize = 16;
 
 const REFUSED: &str = "rejected by the kernel; requires CAP_SYS_ADMIN outside of any container";
 
+/// Returns whether the kernel can be asked to drop names and inodes without any risk of a deadlock.
+pub fn kernel_can_prune() -> bool {
+    kernel_version::is_at_least(KERNEL_MIN)
+}
+
 /// The kernel's side of a FUSE mount.
 #[derive(Debug)]
 pub(crate) struct KernelChannel {
@@ -56,7 +61,7 @@ impl KernelChannel {
             Passthrough::Off => Some("disabled in the settings"),
         };
         let no_passthrough = obstacle.map_or_else(OnceLock::new, OnceLock::from);
-        let supports_prune = kernel_version::is_at_least(KERNEL_MIN);
+        let supports_prune = kernel_can_prune();
         Self { device, supports_prune, no_passthrough, warned: OnceLock::new() }
     }
 

@@ -54,7 +54,7 @@ const IDLE_WAIT_STEP: Duration = Duration::from_millis(50);
 const END_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Kernel read-ahead size. The kernel starts with 128 KiB regardless of what the file system
 /// requests.
-const READ_AHEAD_KB: u32 = 4096;
+pub const READ_AHEAD_KB: u32 = 4096;
 
 /// A mounted FUSE front end. Unmounts when dropped.
 #[derive(Debug)]
@@ -329,7 +329,8 @@ impl FuseFrontEnd {
     /// Returns a handle that tells whether programs still reach the mount.
     pub fn watch(&self) -> MountWatch {
         let (mountpoint, number) = (self.mountpoint.clone(), self.line.device.clone());
-        MountWatch { mountpoint, number, device: Arc::downgrade(&self.device) }
+        let channel = Arc::downgrade(&self.server.channel);
+        MountWatch { mountpoint, number, device: Arc::downgrade(&self.device), channel }
     }
 
     /// Returns the files that are being written, or `None` without a staging directory.

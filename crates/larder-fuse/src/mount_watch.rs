@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells whether programs still reach a mount at its mount point. Never accesses the mount.
+//! Tells whether programs still reach a mount at its mount point, and what the kernel grants it.
+//! Never accesses the mount.
 
 use std::{
     path::{Path, PathBuf},
@@ -10,8 +11,10 @@ use std::{
 use larder_core::Clock;
 
 use crate::{
+    channel::KernelChannel,
     device::Device,
     mountinfo::{covering, mount_table},
+    mountpoint::read_ahead_file,
 };
 
 /// Interval between checks for the end of a mount.
@@ -24,6 +27,7 @@ pub struct MountWatch {
     /// The mount's `major:minor`.
     pub(crate) number: String,
     pub(crate) device: Weak<Device>,
+    pub(crate) channel: Weak<KernelChannel>,
 }
 
 /// Why programs do not reach a mount.
@@ -55,6 +59,16 @@ impl MountWatch {
             Some(_) if !is_connected => Some(MountLoss::Aborted),
             Some(own) => covering(&table, own).map(|it| MountLoss::Covered(it.point.clone())),
         }
+    }
+
+    /// Returns why the mount has no passthrough, or `None` if it has.
+    pub fn passthrough_disabled_reason(&self) -> Option<&'static str> {
+        self.channel.upgrade()?.passthrough_disabled_reason()
+    }
+
+    /// Returns the file in sysfs that holds the size of the kernel's read-ahead, in KiB.
+    pub fn read_ahead_file(&self) -> PathBuf {
+        read_ahead_file(&self.number)
     }
 
     /// Waits until the file system is unmounted everywhere, and its last file is closed.

@@ -54,6 +54,11 @@ pub fn process_access_warning(mountpoint: &Path, allow_other: bool) -> Option<St
     })
 }
 
+/// Returns whether this process may see the system calls of other users' programs.
+pub fn may_trace_other_users() -> bool {
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_PTRACE))
+}
+
 /// Returns whether a mount at `point` may appear in other mount namespaces.
 fn propagates(point: &Path) -> bool {
     let Ok(table) = mount_table() else { return true };

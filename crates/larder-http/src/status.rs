@@ -74,6 +74,7 @@ pub(crate) async fn status_document(context: &HttpContext) -> Result<StatusDocum
         job_failures: context.jobs.failures(),
         notifications: context.feeds.reports(),
         faces: context.front_ends.clone(),
+        fuse_features: context.admin.fuse_features(),
         mounts: context.filesystem.mounts().to_vec(),
         workers: vec![worker?],
         waiting,
@@ -119,6 +120,7 @@ fn with_health(
 pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument {
     document.broken.clear();
     document.last_reload = None;
+    document.fuse_features.clear();
     for problem in document.problems.iter_mut().flatten() {
         (problem.detail, problem.private_summary) = (String::new(), None);
     }

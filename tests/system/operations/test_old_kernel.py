@@ -29,7 +29,7 @@ work() {
     done
     exec 4>&-; sync journal-$1; [ "$(wc -l </tmp/store/journal-$1)" = $round ]; echo "worker $1 saw no error"
 }
-up; larder doctor | grep 'crash breaks'
+up; larder doctor | grep 'crash recovery'
 (work a) & a=$!; (work b) & b=$!
 for _ in 1 2 3 4 5; do sleep 2; larder restart; done
 touch stop; wait $a $b
@@ -80,7 +80,7 @@ def test_autofs_mounts_on_access_and_again_after_its_timeout(tmp_path):
 @pytest.mark.timeout(1000)
 def test_on_linux_6_1_restarts_keep_the_mount_and_a_crash_hangs_nobody(tmp_path):
     output = output_on_linux_6_1(tmp_path, SCRIPT)
-    for line in ["6.1.0", "a crash breaks", "worker a saw no error", "worker b saw no error", "adopted 5 times",
+    for line in ["6.1.0", "no crash recovery", "worker a saw no error", "worker b saw no error", "adopted 5 times",
                  "the reader got an error", "mounted afresh"]:
         assert line in output, output
 

@@ -11,7 +11,9 @@ use axum::{
 };
 use futures::{future::BoxFuture, stream::BoxStream};
 use larder_client::{Caller, lock_report::ClusterLocks};
-use larder_control::{BenchBody, BenchLine, Check, Diagnosis, ReloadReport, RunningConfig};
+use larder_control::{
+    BenchBody, BenchLine, Check, Diagnosis, FuseFeature, ReloadReport, RunningConfig,
+};
 use larder_core::Error;
 use tokio::{sync::watch, time::timeout};
 
@@ -48,6 +50,9 @@ pub trait NodeAdmin: Debug + Send + Sync {
     /// waits only briefly.
     fn failed_checks(self: Arc<Self>) -> BoxFuture<'static, Vec<Check>>;
 
+    /// Returns what the FUSE mount had and lacked at the last check. Never waits.
+    fn fuse_features(&self) -> Vec<FuseFeature>;
+
     /// Returns a failed check for each front end that its clients cannot reach. Never waits.
     fn outages(&self) -> Vec<Check>;
 }
@@ -70,6 +75,10 @@ impl AdminSlot {
         let admin = self.0.borrow().clone();
         let Some(admin) = admin else { return Vec::new() };
         admin.failed_checks().await
+    }
+
+    pub(crate) fn fuse_features(&self) -> Vec<FuseFeature> {
+        self.0.borrow().as_ref().map(|admin| admin.fuse_features()).unwrap_or_default()
     }
 
     pub(crate) fn outages(&self) -> Vec<Check> {

@@ -8,10 +8,7 @@ use std::{
 
 use larder_control::{Check, Verdict};
 use larder_core::Owners;
-use larder_fuse::{
-    MountLoss, MountWatch, Passthrough, is_placeholder, passthrough_unavailable_reason,
-    resend_unavailable_reason,
-};
+use larder_fuse::{MountLoss, MountWatch, is_placeholder};
 
 use crate::{config::Config, machine::mounted_at};
 
@@ -31,25 +28,13 @@ pub(crate) fn availability(config: &Config) -> Check {
         let message = "fusermount3 is missing; install the fuse3 package";
         return Check::new(verdict, subject, message);
     }
-    let passthrough = match (config.fuse.passthrough, passthrough_unavailable_reason()) {
-        (Passthrough::Off, _) => "passthrough is disabled in the configuration".to_owned(),
-        (Passthrough::Auto, None) => "passthrough is available".to_owned(),
-        (Passthrough::Auto, Some(why)) => format!("no passthrough ({why})"),
-    };
     let owners = match config.fuse.owners {
         _ if !config.fuse.allow_other => "",
         Owners::Larder => "; the owners that s3fs or rclone wrote need fuse.owners = \"all\"",
         Owners::All => "",
         Owners::Off => "; chown is ignored, because fuse.owners is \"off\"",
     };
-    let finding = format!("/dev/fuse is available; {passthrough}{owners}");
-    if let Some(why) = resend_unavailable_reason() {
-        let message = format!(
-            "{finding}; a crash breaks programs on the mount, but a restart does not ({why})"
-        );
-        return Check::new(if wanted { Verdict::Warn } else { Verdict::Ok }, subject, message);
-    }
-    Check::new(Verdict::Ok, subject, finding)
+    Check::new(Verdict::Ok, subject, format!("/dev/fuse is available{owners}"))
 }
 
 /// Warns if this process can't see enough of the programs that write on its mount.

@@ -4,5 +4,6 @@
 
 pub(crate) mod disks;
 pub(crate) mod fuse;
+pub(crate) mod fuse_features;
 pub(crate) mod host;
 pub(crate) mod stores;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use larder_client::{Caller, lock_report::ClusterLocks};
 use larder_control::{
-    BenchBody, BenchLine, Check, Diagnosis, ReloadReport, RunningConfig, RunningSetting, Verdict,
+    BenchBody, BenchLine, Check, Diagnosis, FuseFeature, ReloadReport, RunningConfig,
+    RunningSetting, Verdict,
 };
 use larder_core::{Error, Result, StoreKind};
 use larder_fuse::MountWatch;
@@ -56,8 +57,8 @@ pub(super) fn start(
     };
     let reloader = Reloader::new(effective.clone(), caches.to_vec(), targets);
     let slot = components.admin.clone();
-    let inspector = Inspector::spawn(Arc::clone(&reloader), components.clone());
     let mount = front_ends.mount_watch();
+    let inspector = Inspector::spawn(Arc::clone(&reloader), components.clone(), mount.clone());
     let ServerComponents { filesystem, mounts, observer, .. } = components.clone();
     let bench = BenchService::new(filesystem, mounts, observer);
     slot.fill(Arc::new(Admin {
@@ -115,6 +116,10 @@ impl NodeAdmin for Admin {
 
     fn failed_checks(self: Arc<Self>) -> BoxFuture<'static, Vec<Check>> {
         Box::pin(async move { [self.inspector.failures().await, self.check_mounts()].concat() })
+    }
+
+    fn fuse_features(&self) -> Vec<FuseFeature> {
+        self.inspector.fuse_features.lock().clone()
     }
 
     fn outages(&self) -> Vec<Check> {

@@ -12,8 +12,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_control::{Check, Verdict};
+use larder_control::{Check, FuseFeature, Verdict};
 use larder_core::{Result, background::spawn_service};
+use larder_fuse::MountWatch;
 use larder_pages::DrainState;
 use tokio::{
     sync::{Mutex, watch},
@@ -26,7 +27,11 @@ use super::{
 };
 use crate::{
     config::SettingChange,
-    diagnosis::{disks, fuse, host},
+    diagnosis::{
+        disks, fuse,
+        fuse_features::{self, Deployment},
+        host,
+    },
     effective::EffectiveConfig,
 };
 
@@ -47,6 +52,9 @@ pub(super) struct Inspector {
     validated: Arc<Mutex<Option<(FileStamp, Duration)>>>,
     /// `None` before the first inspection.
     failed: watch::Sender<Option<Vec<Check>>>,
+    mount: Option<MountWatch>,
+    /// What the last inspection has found out about the FUSE mount.
+    pub(super) fuse_features: parking_lot::Mutex<Vec<FuseFeature>>,
 }
 
 /// A file's inode number, length and modification time.
@@ -61,11 +69,21 @@ pub(super) enum Depth {
 
 impl Inspector {
     /// Starts the inspections, which go on until the runtime ends.
-    pub(super) fn spawn(reloader: Arc<Reloader>, components: ServerComponents) -> Arc<Self> {
+    pub(super) fn spawn(
+        reloader: Arc<Reloader>,
+        components: ServerComponents,
+        mount: Option<MountWatch>,
+    ) -> Arc<Self> {
         let clock = components.filesystem.clock().clone();
         let validated = Arc::new(Mutex::new(Some((stamp(&reloader.running()), clock.elapsed()))));
-        let this =
-            Arc::new(Self { reloader, components, validated, failed: watch::Sender::new(None) });
+        let this = Arc::new(Self {
+            reloader,
+            components,
+            validated,
+            failed: watch::Sender::new(None),
+            mount,
+            fuse_features: Default::default(),
+        });
         let inspector = Arc::clone(&this);
         spawn_service(async move {
             loop {
@@ -149,10 +167,18 @@ impl Inspector {
         if fuse.verdict == Verdict::Fail {
             fuse.verdict = Verdict::Warn;
         }
-        if self.components.filesystem.mounts().iter().any(|it| it.is_writable) {
+        let has_writable_mount =
+            self.components.filesystem.mounts().iter().any(|it| it.is_writable);
+        if has_writable_mount {
             checks.extend(fuse::process_access(config));
         }
-        checks.extend([fuse, host::descriptors(), host::memory(config)]);
+        let caches = caches.into_iter().map(|(path, _)| path).collect();
+        let mount = self.mount.as_ref();
+        let features = Deployment { config, state, caches, has_writable_mount, mount }.features();
+        checks.push(fuse);
+        checks.extend(features.iter().map(fuse_features::check));
+        *self.fuse_features.lock() = features;
+        checks.extend([host::descriptors(), host::memory(config)]);
         checks
     }
 }

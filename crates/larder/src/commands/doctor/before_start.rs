@@ -9,7 +9,11 @@ use larder_mounts::probe;
 use super::store_context;
 use crate::{
     config::Config,
-    diagnosis::{disks, fuse, host, stores},
+    diagnosis::{
+        disks, fuse,
+        fuse_features::{self, Deployment},
+        host, stores,
+    },
     effective::EffectiveConfig,
     up::{add_saved_mounts, check, open_stores, probe_preconditions},
 };
@@ -35,9 +39,13 @@ pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {
     }
     checks.extend(host::credentials(config));
     checks.push(fuse::availability(config));
-    if config.mount.iter().any(|it| it.writable) {
+    let has_writable_mount = config.mount.iter().any(|it| it.writable);
+    if has_writable_mount {
         checks.extend(fuse::process_access(config));
     }
+    let caches = caches.into_iter().map(|(path, _)| path).collect();
+    let deployment = Deployment { config, state, caches, has_writable_mount, mount: None };
+    checks.extend(deployment.features().iter().map(fuse_features::check));
     checks
         .extend(config.fuse.mountpoint.as_deref().filter(|_| !is_kept).map(fuse::free_mountpoint));
     checks.extend(config.fuse.mountpoint.iter().flat_map(|it| fuse::strays(it)));

@@ -73,6 +73,7 @@ fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String;
     let mut facts = vec![("larder", server)];
     let endpoints = status.faces.iter().filter(|it| it.face != "control");
     facts.extend(endpoints.map(|it| (it.face.as_str(), display::sanitize(&it.address))));
+    facts.extend(fuse_features(status).map(|line| ("", line)));
     facts.extend(worker.map(|it| {
         let (used, capacity) = (ByteSize(it.resident_bytes), ByteSize(it.capacity_bytes));
         let (memory, budget) = (ByteSize(it.memory_used_bytes), ByteSize(it.memory_budget_bytes));
@@ -96,6 +97,18 @@ fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String;
     let waiting = waiting_requests::summary(&status.waiting_requests, WAITING_LINES_MAX);
     facts.extend(waiting.into_iter().map(|line| ("waiting", line)));
     facts.into_iter().map(|(label, value)| [label.to_owned(), value]).collect()
+}
+
+/// Returns a line that names what the FUSE mount lacks, or else what it has.
+fn fuse_features(status: &StatusDocument) -> Option<String> {
+    let names = |is_missing: bool| {
+        let features = status.fuse_features.iter().filter(|it| it.missing.is_some() == is_missing);
+        Vec::from_iter(features.map(|it| it.name.as_str())).join(", ")
+    };
+    match (names(true), names(false)) {
+        (missing, _) if !missing.is_empty() => Some(format!("without {missing}; see `doctor`")),
+        (_, present) => (!present.is_empty()).then(|| format!("with {present}")),
+    }
 }
 
 /// Lists the failing mounts, then the busiest.
