@@ -23,6 +23,7 @@ use crate::{
     drafts::Drafts,
     journal::{DirectoryRename, RenameJournal},
     staging::{Completeness, DraftRecord, StagedFile, Staging, label_of},
+    upload::RELOCATED,
 };
 
 /// Delay before recovery retries a file, if the store was unreachable or a program had the file
@@ -110,7 +111,11 @@ impl Drafts {
             }
             apply_renames(&unfinished, &staged, &mut record);
             let staged = Arc::new(staged);
-            if let Some(reason) = reason_not_to_upload(&record, self.staging.boot_id()) {
+            let current = self.staging.location_of(&record.path);
+            let is_relocated =
+                record.location.as_ref().zip(current).is_some_and(|(own, current)| *own != current);
+            let reason = reason_not_to_upload(&record, self.staging.boot_id());
+            if let Some(reason) = reason.or(is_relocated.then_some(RELOCATED)) {
                 let local_path = staged.keep_aside(&record.path, reason);
                 record.queued.inspect(|_| self.staging.losses.record(&staged.path, &record.path));
                 aside.extend(local_path.map(|local_path| (local_path, staged, record.path)));

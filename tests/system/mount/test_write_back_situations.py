@@ -453,3 +453,27 @@ def test_a_kill_during_a_checkpoint_leaves_the_previous_one_in_the_store(lake, t
     assert settled(lake.larder).keys() == unfinished
     closed = (names[2] | names[3]) - unfinished if unfinished else names[3]
     assert lake.stored() == {name: written[name] for name in closed}
+
+
+def test_a_directory_takes_the_name_of_a_file_whose_removal_is_queued(unmounted):
+    lake = unmounted.start()
+    lake.write("name", "file")
+    (lake.root / "directory").mkdir()
+    lake.write("directory/inner", "inner")
+    sync(lake.root)
+    lake.proxy.delay(delay_ms=200)
+    (lake.root / "name").unlink()
+    (lake.root / "directory").rename(lake.root / "name")
+    sync(lake.root)
+    assert {name: text for name, text in lake.texts().items() if text} == {"name/inner": "inner"}
+
+
+def test_a_queued_file_never_shows_in_another_store(unmounted, minio):
+    lake = unmounted.start()
+    lake.proxy.faults({"match": {"method": "PUT"}, "action": {"status": {"code": 503}}})
+    lake.write("result", "for the first bucket")
+    lake.larder.kill()
+    lake.larder.mounts["lake"] = f"s3://{minio.bucket()}"
+    until(lake.larder.spawn().ready, interval=0.005)
+    assert os.listdir(lake.root) == []
+    assert "/lake/result" in [it["path"] for it in waiting(lake.larder)["kept"]["oldest"]]

@@ -34,12 +34,11 @@ impl Vfs {
     async fn create_marker(&self, name: &EntryName, permissions: u16) -> Result<Inode> {
         let location = self.names.locate(name)?;
         let path = location.as_directory()?;
-        let _claim =
-            self.resolver.claim_entry(Change::CreateDirectory(&location.file), &location).await?;
         if self.context.is_repeat() && self.names.is_directory_queued(&path) {
             return Ok(Inode::Directory(path));
         }
-        self.names.wait_for_name(&location.file).await?;
+        let _claim =
+            self.resolver.claim_entry(Change::CreateDirectory(&location.file), &location).await?;
         if !self.context.is_repeat() && !Box::pin(self.is_likely_unused(&location)).await {
             self.check_unused(&location).await?;
         }

@@ -26,7 +26,7 @@ use crate::{
 const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Resolver {
-    /// Claims a change that adds the entry `at`.
+    /// Claims a change that adds the entry `at`, once the store has the queued changes of its name.
     ///
     /// Fails with `NotFound` if the claim has waited for the removal of its directory.
     pub(crate) async fn claim_entry(
@@ -34,6 +34,7 @@ impl Resolver {
         change: Change<'_>,
         at: &EntryLocation<'_>,
     ) -> Result<Option<MoveGuard>> {
+        self.names.wait_for_name(&at.file).await?;
         let claim = self.names.coordinator.claim(change).await?;
         Box::pin(self.check_directory(at.parent)).await?;
         Ok(claim)
@@ -46,10 +47,10 @@ impl Resolver {
         at: &EntryLocation<'_>,
         refusal: fn(&Path) -> Error,
     ) -> Result<Option<MoveGuard>> {
-        self.names.wait_for_name(&at.file).await?;
         if self.names.is_directory_queued(&at.directory) {
             return self.claim_entry(change, at).await;
         }
+        self.names.wait_for_name(&at.file).await?;
         let claim = self.names.coordinator.claim_visible(change, &at.file, refusal).await?;
         Box::pin(self.check_directory(at.parent)).await?;
         Ok(claim)
