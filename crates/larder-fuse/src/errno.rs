@@ -42,11 +42,18 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         Refusal::Stranded => (Errno::ESTALE, "ESTALE"),
         Refusal::TooLarge => (Errno::EFBIG, "EFBIG"),
         Refusal::NoSpace => (Errno::ENOSPC, "ENOSPC"),
+        Refusal::NoDescriptors => (Errno::ENFILE, "ENFILE"),
         Refusal::NoLocks => (Errno::ENOLCK, "ENOLCK"),
         Refusal::Interrupted => (Errno::EINTR, "EINTR"),
     };
-    let is_logged =
-        matches!(refusal, Refusal::NoSpace | Refusal::Busy | Refusal::Stranded | Refusal::NoLocks);
+    let is_logged = matches!(
+        refusal,
+        Refusal::NoSpace
+            | Refusal::NoDescriptors
+            | Refusal::Busy
+            | Refusal::Stranded
+            | Refusal::NoLocks
+    );
     let logging = if is_logged { ErrorLogging::Log } else { ErrorLogging::Skip };
     (ErrnoCode { errno, name }, logging)
 }

@@ -426,8 +426,13 @@ pub(crate) fn remove(path: &LocalPath) {
 
 pub(crate) fn failed(path: &LocalPath, error: io::Error) -> Error {
     let shown = path.display();
-    Error::unavailable(format!("cannot stage written data in {shown}; check that disk"))
-        .with_source(error)
+    let remedy = match rustix::io::Errno::from_io_error(&error) {
+        Some(rustix::io::Errno::MFILE) => {
+            "raise Larder's open file limit (ulimit -Hn, LimitNOFILE)"
+        }
+        _ => "check that disk",
+    };
+    Error::unavailable(format!("cannot stage written data in {shown}; {remedy}")).with_source(error)
 }
 
 /// Local copies of versions that programs still read but the store no longer has.

@@ -5,6 +5,7 @@ use std::{error::Error as StdError, fmt::Debug, io, sync::Once};
 
 use larder_core::{Error, ErrorKind, Path};
 use larder_staging::{ChangeCancelled, Draft, WriteRefusal};
+use rustix::io::Errno;
 
 /// The cause of an error, where it is more specific than the error's kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
@@ -29,6 +30,8 @@ pub enum Refusal {
     TooLarge,
     /// The staging disk is full.
     NoSpace,
+    /// Larder itself has too many open files (`ENFILE`).
+    NoDescriptors,
     /// A lock can neither be granted nor refused.
     NoLocks,
     /// The calling program was killed.
@@ -39,7 +42,11 @@ impl Refusal {
     /// Returns the cause of `error`, if it is one of these.
     pub fn of(error: &Error) -> Option<Self> {
         let source = error.source()?;
-        match source.downcast_ref::<io::Error>().map(io::Error::kind) {
+        let cause = source.downcast_ref::<io::Error>();
+        match cause.map(io::Error::kind) {
+            _ if cause.and_then(Errno::from_io_error) == Some(Errno::MFILE) => {
+                Some(Self::NoDescriptors)
+            }
             Some(io::ErrorKind::FileTooLarge) => Some(Self::TooLarge),
             Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Some(Self::NoSpace),
             _ if source.is::<ChangeCancelled>() => Some(Self::Interrupted),

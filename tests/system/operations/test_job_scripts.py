@@ -134,3 +134,10 @@ def test_the_literal_directory_of_an_earlier_release_stays_in_use(host):
 def test_startup_warns_of_limits_that_will_be_hit(host):
     said = host.run(f"ulimit -n 1024; larder up --detach {PORTS} --cache cache:1000TiB", NOBODY)
     assert "open file limit is only 1024" in said and "exceeds its disk" in said
+
+
+def test_too_many_open_writes_name_the_limit(host, up):
+    host.run(f"ulimit -n 256; {up}", NOBODY)
+    program = "files = [open(f'mnt/lake/{it}', 'w') for it in range(300)]"
+    assert "Too many open files in system" in host.attempt(f'python3 -c "{program}"', NOBODY).stderr
+    until(lambda: "raise Larder's open file limit" in (host.home / STATE / "output.log").read_text())
