@@ -101,6 +101,12 @@ pub fn mount_device(directory: &Path) -> Option<u64> {
     line.device_number().filter(|_| line.is_larder())
 }
 
+/// Returns the name that `df` shows for the Larder mount at `directory`. Never accesses the mount.
+pub fn mount_source(directory: &Path) -> Option<String> {
+    let line = absolute(directory).and_then(|point| mounted_at(&point)).ok()??;
+    line.is_larder().then_some(line.source)
+}
+
 /// Unmounts the mount at `point`.
 pub(crate) fn detach(point: &Path, how: UnmountMode) -> io::Result<()> {
     let flags = match how {

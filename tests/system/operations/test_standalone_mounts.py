@@ -81,9 +81,33 @@ def test_a_mount_that_cannot_work_fails_with_its_reason(host, uri):
         ("s3://no-such-bucket /mnt/data", "no-such-bucket"),
         (f"{uri} /mnt/data/missing", "does not exist"),
         (f"{uri} /mnt/data -o alow_other", "did you mean 'allow_other'"),
+        (f"{uri} /mnt/data -o cache=/mnt/data/cache", "would hide it"),
         (f"{uri} /mnt/data -o {closed}", "add the option bg"),
     ]:
         failed = host.attempt(f"mount -t larder {arguments}")
         assert failed.returncode == MOUNT_FAILURE and reason in failed.stderr, failed
         assert host.processes() == {}
     assert "unavailable" in host.run(f"mount -t larder {uri} /mnt/data -o {closed},bg; findmnt /mnt/data")
+
+
+def test_a_relative_path_is_not_taken_for_the_name_of_the_mount(host, uri, stored):
+    host.run(f"larder mount {uri} /mnt/data; cd /mnt/data; mkdir data; echo 1 >data/old; larder rm -r data")
+    assert "train/a.txt" in stored() and "train/data/old" not in stored()
+    assert host.run("cd /mnt; larder cat data/a.txt") == "train/a.txt"
+
+
+def test_pending_uploads_wait_for_their_own_store(host, uri, bucket, proxy, stored):
+    host.run(f"mount -t larder -o write_back {uri} /mnt/data")
+    proxy.faults({"match": {"method": "PUT", "path_contains": "result"}, "action": {"status": {"code": 403}}})
+    until(lambda: host.attempt("cp /etc/machine-id /mnt/data/result").returncode == 0)
+    host.run("larder stop --force /mnt/data")
+    proxy.faults()
+    assert host.run(f"mount -t larder s3://{bucket}/other /mnt/data; ls /mnt/data; umount /mnt/data") == "d.txt\n"
+    host.run(f"mount -t larder -o write_back {uri}/ /mnt/data; umount /mnt/data")
+    assert [it for it in stored() if "result" in it] == ["train/result"]
+
+
+def test_the_mode_and_the_owner_of_the_mount_point_are_stored(host, uri):
+    mount = f"mount -t larder -o allow_other {uri} /mnt/data"
+    host.run(f"{mount}; chown 12:34 /mnt/data; chmod 750 /mnt/data; umount /mnt/data")
+    assert host.run(f"{mount}; stat -c '%a %u:%g' /mnt/data") == "750 12:34\n"

@@ -31,7 +31,10 @@ struct LsOutput<'a> {
 pub(super) async fn run(state: &Directory, options: &Ls, format: Format) -> CliResult {
     if options.path.trim_matches('/').is_empty() {
         let mounts = server::status(state).await?.mounts;
-        return mounts.iter().try_for_each(|it| format.print(it, &format!("{}/", it.name)));
+        return mounts.iter().try_for_each(|mount| match mount.snapshot_name() {
+            Some(name) => format.print(mount, &format!("{}@{}/", name.origin(), name.label())),
+            None => format.print(mount, &format!("{}/", mount.name)),
+        });
     }
     let path: Path = options.path.parse()?;
     let listing = Listing { state, options, format, mount: &path };

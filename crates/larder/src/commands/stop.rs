@@ -13,8 +13,9 @@ use super::{failed_uploads::shell_quote, server};
 use crate::{
     exit::{CliError, CliResult, Exit},
     machine::is_alive,
+    output,
     server_arguments::StopArgs,
-    state::StateDirectory,
+    state::{STAGING, StateDirectory},
     up,
 };
 
@@ -72,9 +73,22 @@ async fn save_files(state: &Path) -> CliResult {
                     None => CliError::new(Exit::InUse, format!("a program is writing {path}")),
                 });
             }
-            None if files.iter().all(|it| it.state != WaitingState::Sending) => return Ok(()),
+            None if files.iter().all(|it| it.state != WaitingState::Sending) => {
+                warn_of_kept_files(waiting.kept.count, state);
+                return Ok(());
+            }
             Some(_) | None => clock.sleep(INTERVAL * 5).await,
         }
+    }
+}
+
+fn warn_of_kept_files(count: u64, state: &Path) {
+    if count > 0 {
+        output::warning(format!(
+            "{} set aside instead of being uploaded; see {}",
+            super::display::count(count, "file"),
+            state.join(STAGING).display()
+        ));
     }
 }
 

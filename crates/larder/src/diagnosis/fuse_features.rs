@@ -3,7 +3,6 @@
 
 use std::{
     fs,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -14,14 +13,16 @@ use larder_fuse::{
 };
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use crate::{config::Config, machine::DiskInfo};
+use crate::{
+    config::Config,
+    machine::{DiskInfo, is_in_user_namespace},
+};
 
-/// `PROC_USER_INIT_INO` in the kernel's `linux/proc_ns.h`: the inode of the host's user namespace.
-const HOST_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
 /// File systems that lie on top of others. The kernel passes no reads through to them.
 const STACKED: [&str; 2] = ["overlay", "ecryptfs"];
 const NO_PRUNE: &str = "this requires Linux 6.18 or later";
-const NO_TRACING: &str = "for other users' programs, this requires CAP_SYS_PTRACE";
+const NO_TRACING: &str =
+    "for other users' programs, this requires CAP_SYS_PTRACE and CAP_DAC_READ_SEARCH";
 
 /// What the features of a mount depend on.
 #[derive(Debug)]
@@ -128,10 +129,6 @@ impl Deployment<'_> {
         let remedy = format!("as root, run `echo {READ_AHEAD_KB} > {}`", file.display());
         size.is_none_or(|size| size < READ_AHEAD_KB).then_some(remedy)
     }
-}
-
-fn is_in_user_namespace() -> bool {
-    fs::metadata("/proc/self/ns/user").is_ok_and(|it| it.ino() != HOST_USER_NAMESPACE)
 }
 
 /// Returns what two directories share if a file can have a hard link in both.

@@ -19,5 +19,6 @@ pub(crate) use load::LinkLoad;
 pub(crate) use load::{LoadCounters, MachineLoad, cores};
 pub(crate) use memory::{default_budget, disable_huge_pages, memory_limit};
 pub(crate) use process::{
-    DeferredSignals, OpenDescriptors, catch_termination, is_alive, notify_ready,
+    DeferredSignals, OpenDescriptors, catch_termination, is_alive, is_in_user_namespace,
+    notify_ready,
 };

@@ -12,11 +12,15 @@ use std::{
         linux::net::SocketAddrExt,
         unix::{
             ffi::OsStrExt,
+            fs::MetadataExt,
             net::{SocketAddr, UnixDatagram},
         },
     },
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
 };
+
+/// `PROC_USER_INIT_INO` in the kernel's `linux/proc_ns.h`: the inode of the host's user namespace.
+const HOST_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
 
 static IS_TERMINATED: AtomicBool = AtomicBool::new(false);
 /// One bit for each signal that [`DeferredSignals`] has caught.
@@ -61,6 +65,11 @@ impl OpenDescriptors {
             let _ = unsafe { libc::fcntl(*number, libc::F_SETFD, libc::FD_CLOEXEC) };
         }
     }
+}
+
+/// Returns whether this process is in a user namespace, whose root has no rights on the host.
+pub(crate) fn is_in_user_namespace() -> bool {
+    fs::metadata("/proc/self/ns/user").is_ok_and(|it| it.ino() != HOST_USER_NAMESPACE)
 }
 
 /// Returns whether the process exists and is not a zombie.

@@ -183,12 +183,15 @@ impl<'a> Resolver<'a> {
 
     /// Resolves a bare `name/…` argument. It refers to the mount `name` if that mount exists.
     /// Otherwise it is relative to the working directory, if that is under the FUSE mount point.
+    /// It always is on a mount point that shows a single mount, whose name the user may not know.
     fn bare(&mut self, text: &str) -> CliResult<Option<String>> {
         if text.is_empty() || self.under_mount_point(".")?.is_none_or(|here| here == "/") {
             return Ok(None);
         }
         let (name, relative) = (first_name(text), self.under_mount_point(text)?);
-        let path = if self.namespace()?.has_mount(name) {
+        let namespace = self.namespace()?;
+        let lists_mounts = namespace.mount_point.as_ref().is_some_and(|it| it.root.is_none());
+        let path = if lists_mounts && namespace.has_mount(name) {
             let relative = relative.unwrap_or_default();
             let ambiguous = format!(
                 "{text} is ambiguous; write /{text} for the mount {name}, or {relative} for the \

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the state directory of a standalone mount from its mount point, which is never accessed.
 //!
-//! The same mount point gets the same directory each time, with its cache and pending uploads.
+//! A store gets the same directory each time that it is mounted there, with its cache and its
+//! pending uploads. Another store on that mount point must not find those.
 
 use std::{
     env,
@@ -15,7 +16,7 @@ use crate::{
     arguments::{ArgSources, Command, GlobalArgs},
     effective::EffectiveConfig,
     exit::{CliError, CliResult, Exit},
-    machine::larder_mount_point,
+    machine::{is_in_user_namespace, larder_mount_point},
     paths,
     state_location::MachineDirectory,
 };
@@ -27,16 +28,18 @@ const USER_MOUNTS: &str = "larder.mounts";
 /// The path of a socket has at most 107 bytes.
 const NAME_LENGTH_MAX: usize = 16;
 
-/// Returns the state directory for a new mount on `point`, an absolute path without symbolic links.
-pub(super) fn claim_state(point: &Path) -> Result<PathBuf> {
-    Ok(parent(MachineDirectory::claim)?.join(directory_name(point)))
+/// Returns the state directory for a new mount of `source` on `point`, an absolute path without
+/// symbolic links.
+pub(super) fn claim_state(source: &str, point: &Path) -> Result<PathBuf> {
+    Ok(parent(MachineDirectory::claim)?.join(directory_name(source, point)))
 }
 
 /// Returns the state directory of this user's standalone mount on `directory`, if there is one.
 pub(crate) fn state_of_mounted(directory: &Path) -> Option<PathBuf> {
     let point = larder_fuse::resolve_mountpoint(directory).ok()?;
-    let state = parent(|it| Ok(it.find())).ok()?.join(directory_name(&point));
-    (larder_fuse::is_mounted(&point) && state.exists()).then_some(state)
+    let source = larder_fuse::mount_source(&point)?;
+    let state = parent(|it| Ok(it.find())).ok()?.join(directory_name(&source, &point));
+    state.exists().then_some(state)
 }
 
 /// Returns the name of the store that is mounted on `point`: that of the directory, if possible.
@@ -77,8 +80,9 @@ pub(crate) fn select_server(
 
 fn implied_state() -> Option<PathBuf> {
     let arguments = env::args_os().skip(1).filter_map(|it| it.into_string().ok());
-    let explicit = arguments.filter(|it| it.starts_with('/') || paths::is_explicitly_local(it));
-    explicit
+    // The first argument that is no flag names the command.
+    let operands = arguments.filter(|it| !it.starts_with('-')).skip(1);
+    operands
         .chain([".".to_owned()])
         .find_map(|argument| state_of_mounted(&larder_mount_point(&paths::absolute(&argument)?)?))
 }
@@ -98,16 +102,17 @@ fn not_mounted(directory: &Path) -> CliError {
 }
 
 fn parent(of_user: impl Fn(&MachineDirectory) -> Result<PathBuf>) -> Result<PathBuf> {
-    if rustix::process::geteuid().is_root() {
+    if rustix::process::geteuid().is_root() && !is_in_user_namespace() {
         return Ok(SYSTEM_MOUNTS.into());
     }
     of_user(&MachineDirectory::in_home(USER_MOUNTS)?)
 }
 
-/// Returns a name that people can recognize, and that no other mount point has.
-fn directory_name(point: &Path) -> String {
+/// Returns a name that people can recognize, and that no other mount has.
+fn directory_name(source: &str, point: &Path) -> String {
     let name = mount_name(point);
-    let hash = FileId::of_uri(&point.to_string_lossy()).0 >> 80;
+    let identity = format!("{} {}", source.trim_end_matches('/'), point.display());
+    let hash = FileId::of_uri(&identity).0 >> 80;
     format!("{:.NAME_LENGTH_MAX$}-{hash:012x}", name.as_str())
 }
 
@@ -131,6 +136,6 @@ mod tests {
     /// A later release must find the pending uploads of this one.
     #[test]
     fn the_state_directory_of_a_mount_point_never_changes() {
-        assert_eq!(directory_name("/mnt/data".as_ref()), "data-7337d3d41704");
+        assert_eq!(directory_name("s3://lake/", "/mnt/data".as_ref()), "data-29e31ca13ab2");
     }
 }

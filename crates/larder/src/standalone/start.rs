@@ -22,6 +22,7 @@ use crate::{
     config::{ConfigLayers, ConfigSource},
     exit::{CliError, CliResult, Exit},
     mount_arguments::StandaloneArgs,
+    output,
     state::lock_holder,
     up::detach::{self, Echo},
 };
@@ -30,6 +31,8 @@ use crate::{
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// How long to wait for the server of the previous mount, which may still be uploading.
 const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(60);
+/// A longer wait is explained.
+const SILENT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -54,12 +57,14 @@ pub(crate) async fn mount(
     if arguments.is_fake {
         return Ok(());
     }
+    let source = redact_credentials(&arguments.uri);
     let state = options.state.or(flag("state", &global.state));
-    let state = state.map_or_else(|| location::claim_state(&point), Ok).map_err(unusable)?;
+    let state =
+        state.map_or_else(|| location::claim_state(&source, &point), Ok).map_err(unusable)?;
     wait_for_predecessor(&point, &state).await?;
     command.arg("--state").arg(&state);
     detach::start(command, &state, Echo::Problems).await?;
-    system_mount::register_for_unmount(&redact_credentials(&arguments.uri), &point);
+    system_mount::register_for_unmount(&source, &point);
     Ok(())
 }
 
@@ -105,14 +110,18 @@ async fn wait_for_predecessor(point: &Path, state: &Path) -> CliResult {
     if larder_fuse::is_mounted(point) && ControlClient::connect(state).await.is_ok() {
         return Err(CliError::new(Exit::InUse, format!("{shown} is already mounted")));
     }
+    let mut has_explained = false;
     while let Some(pid) = lock_holder(state) {
+        let cause = format!(
+            "the server of the previous mount on {shown} (pid {pid}) still has uploads, open files \
+             or bind mounts"
+        );
         if clock.elapsed() > PREDECESSOR_WAIT_MAX {
-            let message = format!(
-                "the previous mount on {shown} still has open files or uploads (pid {pid}); wait, \
-                 or run `larder --state {} stop`",
-                state.display()
-            );
-            return Err(CliError::new(Exit::InUse, message));
+            let remedy = format!("end those, or run `larder --state {} stop`", state.display());
+            return Err(CliError::new(Exit::InUse, format!("{cause}; {remedy}")));
+        }
+        if clock.elapsed() > SILENT_WAIT_MAX && !std::mem::replace(&mut has_explained, true) {
+            output::message(&format!("larder: waiting, because {cause}"));
         }
         clock.sleep(INTERVAL).await;
     }

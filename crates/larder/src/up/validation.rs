@@ -108,6 +108,13 @@ pub(crate) fn check(config: &Config) -> Result<()> {
         let path = duplicate.path.display();
         return Err(Error::invalid(format!("cache directory {path} is listed twice")));
     }
+    let point = config.fuse.mountpoint.as_ref();
+    if let Some(inside) = paths.iter().find(|path| point.is_some_and(|it| path.starts_with(it))) {
+        return Err(Error::invalid(format!(
+            "cache directory {} is in the mount point, which would hide it; choose another",
+            inside.display()
+        )));
+    }
     if config.cache.len() > DIRECTORIES_MAX {
         return Err(Error::invalid(format!(
             "{} cache directories are configured; the maximum is {DIRECTORIES_MAX}",
