@@ -55,12 +55,14 @@ pub use bare::{
 };
 pub use channel::kernel_can_prune;
 pub use hung_tasks::uninterruptible_wait_max;
-pub use larder_vfs::{WriteBackPolicy, waiting_reads_max};
+pub use larder_vfs::{WriteBackPolicy, reserve_read_search_for_proc, waiting_reads_max};
 pub use mount::{DRAIN_WAIT_WITHOUT_RESEND_MAX, FuseFrontEnd, READ_AHEAD_KB};
 pub use mount_updater::MountUpdater;
 pub use mount_watch::{MountLoss, MountWatch};
 pub use mountinfo::{MountLine, mount_table, parse_mount_table};
-pub use mountpoint::{MARK, absolute as resolve_mountpoint, is_mounted, mark, mount_device};
+pub use mountpoint::{
+    MARK, absolute as resolve_mountpoint, is_mounted, mark, mount_device, mount_source,
+};
 pub use passthrough::{Passthrough, passthrough_unavailable_reason};
 pub use process_access::{may_trace_other_users, process_access_warning};
 pub use settings::{Settings, View};

@@ -17,6 +17,9 @@ use crate::{
 const HOST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
 /// The first kernel version on which the right to trace a process is enough to read its `fdinfo`.
 const FDINFO_KERNEL_MIN: KernelVersion = (5, 14);
+/// Either of these opens the files of another user's process.
+const READS_ANY_FILE: CapabilitySet =
+    CapabilitySet::DAC_READ_SEARCH.union(CapabilitySet::DAC_OVERRIDE);
 
 const PARTIAL_FILE: &str =
     "if one is killed while it rewrites a file, its partial file replaces the stored one";
@@ -56,7 +59,8 @@ pub fn process_access_warning(mountpoint: &Path, allow_other: bool) -> Option<St
 
 /// Returns whether this process may see the system calls of other users' programs.
 pub fn may_trace_other_users() -> bool {
-    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_PTRACE))
+    let own = own_capabilities();
+    own.contains(CapabilitySet::SYS_PTRACE) && own.intersects(READS_ANY_FILE)
 }
 
 /// Returns whether a mount at `point` may appear in other mount namespaces.
@@ -68,13 +72,17 @@ fn propagates(point: &Path) -> bool {
 
 /// Returns the capabilities that this process lacks to read the descriptors of other users.
 fn missing_capabilities() -> Option<&'static str> {
-    let own = capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
-    let may_list = kernel_version::is_at_least(FDINFO_KERNEL_MIN)
-        || own.intersects(CapabilitySet::DAC_READ_SEARCH | CapabilitySet::DAC_OVERRIDE);
+    let own = own_capabilities();
+    let may_list = kernel_version::is_at_least(FDINFO_KERNEL_MIN) || own.intersects(READS_ANY_FILE);
     match (own.contains(CapabilitySet::SYS_PTRACE), may_list) {
         (true, true) => None,
         (false, true) => Some("CAP_SYS_PTRACE"),
         (true, false) => Some("CAP_DAC_READ_SEARCH, or use Linux 5.14 or later"),
         (false, false) => Some("CAP_SYS_PTRACE and CAP_DAC_READ_SEARCH"),
     }
+}
+
+/// Returns the capabilities of this process, including one that is reserved for /proc.
+fn own_capabilities() -> CapabilitySet {
+    capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.permitted)
 }

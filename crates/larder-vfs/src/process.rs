@@ -34,6 +34,8 @@ use rustix::{
     process::{Pid, test_kill_process},
 };
 
+use crate::proc_rights::with_proc_rights;
+
 /// Timeout for inspecting /proc, which blocks while the process is in execve(2).
 pub(crate) const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The `SIGKILL` bit in a kernel signal set. The kernel converts every signal that terminates a
@@ -187,9 +189,9 @@ impl ProcessTask {
     /// Returns whether this task has the file with this name, inode and device open for writing.
     pub(crate) fn has_descriptor(self, name: &str, inode: u64, device: &str) -> io::Result<bool> {
         let search = || {
-            // From Linux 5.14 on, the right to trace is enough for `fdinfo`. Another user's `fd`
-            // also needs `CAP_DAC_READ_SEARCH`, which would open every file to `file://` mounts.
-            for (count, entry) in fs::read_dir(format!("/proc/{}/fdinfo", self.0))?.enumerate() {
+            // From Linux 5.14 on, the right to trace is enough for `fdinfo`, but not for `fd`.
+            let listing = with_proc_rights(|| fs::read_dir(format!("/proc/{}/fdinfo", self.0)))?;
+            for (count, entry) in listing.enumerate() {
                 if count == DESCRIPTORS_MAX {
                     return Err(io::Error::other("the process has too many descriptors"));
                 }
@@ -216,7 +218,8 @@ impl ProcessTask {
     ) -> io::Result<bool> {
         // The link is cheaper to read than `fdinfo`, and rules out most descriptors.
         let link = format!("/proc/{}/fd/{number}", self.0);
-        if fs::read_link(&link).is_ok_and(|it| !ends_with_name(&it.to_string_lossy(), name)) {
+        let target = with_proc_rights(|| fs::read_link(&link));
+        if target.is_ok_and(|it| !ends_with_name(&it.to_string_lossy(), name)) {
             return Ok(false);
         }
         let info = self.read_file(&format!("fdinfo/{number}"))?;
@@ -258,7 +261,7 @@ impl ProcessTask {
     /// their length.
     fn has_line(self, name: &str, mut matches: impl FnMut(&str) -> bool) -> io::Result<bool> {
         let mut search = || {
-            let file = fs::File::open(format!("/proc/{}/{name}", self.0))?;
+            let file = self.open(name)?;
             for line in BufReader::new(file).split(b'\n') {
                 if matches(&String::from_utf8_lossy(&line?)) {
                     return Ok(true);
@@ -305,11 +308,15 @@ impl ProcessTask {
         }
     }
 
+    fn open(self, name: &str) -> io::Result<fs::File> {
+        with_proc_rights(|| fs::File::open(format!("/proc/{}/{name}", self.0)))
+    }
+
     /// Reads a /proc file of this task. Decoding is lossy, because a command need not be UTF-8.
     fn read_file(self, name: &str) -> io::Result<String> {
         // These files report no length, so `fs::read` would begin with reads of 32 bytes.
         let mut bytes = Vec::with_capacity(4096);
-        let file = fs::File::open(format!("/proc/{}/{name}", self.0))?;
+        let file = self.open(name)?;
         file.take(u64::MAX).read_to_end(&mut bytes)?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
@@ -421,7 +428,10 @@ fn inode_of_descriptor(info: &str, link: &str) -> io::Result<u64> {
     match field(info, "ino:").and_then(|it| it.parse().ok()) {
         Some(inode) => Ok(inode),
         // Without this flag, the kernel would send a FUSE request to this process.
-        None => Ok(statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?.stx_ino),
+        None => {
+            Ok(with_proc_rights(|| statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO))?
+                .stx_ino)
+        }
     }
 }
 

@@ -19,6 +19,9 @@ pub(crate) struct Up {
     /// Be the server of --detach: leave the session, and probe the stores before serving.
     #[arg(long, hide = true)]
     pub(crate) detached: bool,
+    /// Use CAP_DAC_READ_SEARCH only for /proc, and not for file:// mounts, jobs or settings.
+    #[arg(long, hide = true, env = "LARDER_READ_SEARCH_ONLY_IN_PROC")]
+    pub(crate) read_search_only_in_proc: bool,
     /// Fail if a store is unavailable at startup.
     #[arg(long, hide = true)]
     pub(crate) require_stores: bool,

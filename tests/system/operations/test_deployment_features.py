@@ -13,7 +13,6 @@ UNIT = service("larder-mount")
 USER, SERVICE_USER = 1000, 4320
 OLD_KERNEL = {"passthrough", "name cache", "inode limit", "crash recovery"}
 AS_THE_UNIT = " ".join(with_rights_of(UNIT, SERVICE_USER))
-# Its configuration allows other users, so this works as root too.
 AFTER_THE_UNIT = UNIT["ExecStartPost"].lstrip("-+").replace("$$", "\\$")
 
 pytestmark = pytest.mark.skipif(KERNEL < (6, 18), reason="compares with a kernel that has all features")
@@ -26,7 +25,8 @@ pytestmark = pytest.mark.skipif(KERNEL < (6, 18), reason="compares with a kernel
     (AS_THE_UNIT, "cache", "true", {"read-ahead"}),
     (AS_THE_UNIT, "cache", AFTER_THE_UNIT, set()),
     (" ".join(with_rights_of(UNIT, SERVICE_USER, without="CAP_SYS_PTRACE")), "cache", AFTER_THE_UNIT, {"passthrough", "name cache"}),
-], ids=["root", "own cache disk", "old kernel", "the unit's rights", "the unit", "no tracing"])
+    (" ".join(with_rights_of(UNIT, SERVICE_USER, without="CAP_DAC_READ_SEARCH")), "cache", AFTER_THE_UNIT, {"passthrough", "name cache"}),
+], ids=["root", "own cache disk", "old kernel", "the unit's rights", "the unit", "no tracing", "no reading"])
 def test_the_reported_features_are_those_in_effect(host, origin, bucket, prefix, cache, afterwards, missing):
     origin.s3.put_object(Bucket=bucket, Key="file", Body=bytes(4 << 20))
     host.run(f"mkdir -p /mnt/larder /run/cache; chown {SERVICE_USER} . /mnt/larder /run/cache; chmod 755 .")
@@ -55,3 +55,16 @@ def test_the_reported_features_are_those_in_effect(host, origin, bucket, prefix,
 def test_root_in_a_user_namespace_is_not_promised_passthrough(host):
     said = host.attempt("mkdir mnt; unshare --map-root-user --mount larder doctor --fuse mnt", 65534).stdout
     assert "no passthrough" in said and "root on the host" in said
+
+
+def test_the_unit_reads_no_file_that_its_user_may_not(host):
+    host.run(f"mkdir /mnt/larder /run/files; echo x >/run/files/secret; chmod 600 /run/files/secret; chown {SERVICE_USER} . /mnt/larder")
+    host.environment["LARDER_STATE"] = str(host.home / "state")
+    flags = "--s3 127.0.0.1:0 --http 127.0.0.1:0 --mount files=file:///run/files --writable files --fuse /mnt/larder --allow-other"
+    host.run(f"{AS_THE_UNIT} larder up --detach {flags}")
+    for step in ["true", "larder restart"]:
+        host.run(step)
+        for command in ["cat /mnt/larder/files/secret", "larder cat /files/secret"]:
+            assert "denied" in host.attempt(command).stderr
+        effective = host.run(f"grep -h CapEff /proc/{host.servers()[0]}/task/*/status | sort -u")
+        assert int(effective.split()[1], 16) & 1 << 2 == 0 and len(effective.splitlines()) == 1

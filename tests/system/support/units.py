@@ -23,4 +23,5 @@ def with_rights_of(section, user=None, without=None):
     user = user or section["User"]
     ambient = capabilities("AmbientCapabilities")
     return ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "--no-new-privs",
-            f"--bounding-set={capabilities('CapabilityBoundingSet')}", f"--inh-caps={ambient}", f"--ambient-caps={ambient}"]
+            f"--bounding-set={capabilities('CapabilityBoundingSet')}", f"--inh-caps={ambient}", f"--ambient-caps={ambient}",
+            "env", *section.get("Environment", "").split()]

@@ -76,6 +76,10 @@ pub(crate) use unmount::run as unmount;
 /// Resolves the path arguments and runs the command.
 pub(crate) fn run(arguments: Arguments, sources: &ArgSources) -> CliResult {
     let Arguments { mut everywhere, mut command } = arguments;
+    if matches!(&command, Command::Up(it) if it.read_search_only_in_proc) {
+        let reserved = larder_fuse::reserve_read_search_for_proc();
+        reserved.map_err(|it| CliError::failed(format!("failed to drop a capability: {it}")))?;
+    }
     standalone::select_server(&mut everywhere, &command, sources)?;
     paths::resolve(&mut command, &|| {
         let state = state_directory(&everywhere, sources)?;
