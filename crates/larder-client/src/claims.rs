@@ -42,6 +42,19 @@ pub enum Change<'a> {
     },
 }
 
+impl Change<'_> {
+    /// Returns whether this is a removal or a move.
+    pub(crate) fn takes_a_name_away(self) -> bool {
+        matches!(
+            self,
+            Self::Remove(_)
+                | Self::RemoveDirectory(_)
+                | Self::MoveFile { .. }
+                | Self::MoveDirectory { .. }
+        )
+    }
+}
+
 /// Where a request stands among those for the same names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimOrder {

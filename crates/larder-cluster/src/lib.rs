@@ -3,8 +3,8 @@
 //!
 //! Nodes discover each other by gossip, so one address is enough to find the rest (`gossip`). Each
 //! node persists the list of members (`roster`). A node stays on that list until it leaves or an
-//! operator removes it with `larder forget` (`forget`). Processes that share a node ID are tracked
-//! apart (`twins`).
+//! operator removes it with `larder forget` (`forget`), or it expires (`expiry`). Processes that
+//! share a node ID are tracked apart (`twins`).
 //!
 //! On a cache miss a node requests the piece from its owner, which fetches it once for the whole
 //! cluster ([`PeerFrontEnd`] serves these requests). The protocol is a few HTTP/1.1 routes
@@ -22,6 +22,7 @@ mod connection_threads;
 mod dedicated_runtime;
 mod delegated;
 mod disk_watchdog;
+mod expiry;
 mod failure_detector;
 mod forget;
 mod frame;

@@ -61,6 +61,8 @@ pub(crate) struct Membership {
     /// Why this node may have peers although its roster lists none, for example because the roster
     /// file was unreadable. `None` if there is no such doubt.
     pub(crate) isolation: Option<String>,
+    /// A warning while members expire and this node does not reach its seeds.
+    pub(crate) disconnection: Option<String>,
     /// Addresses of former peers, which are probed while the roster lists no other node.
     pub(crate) hints: Vec<String>,
     /// Index of the next absent member to probe.
@@ -128,6 +130,7 @@ impl Membership {
             reported: BTreeMap::new(),
             key_mismatches: BTreeSet::new(),
             isolation: None,
+            disconnection: None,
             hints: Vec::new(),
             next_absent: 0,
             weight: WeightDebouncer::default(),

@@ -52,6 +52,7 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
         differs: twin_warning(members, &members.me, now)
             .into_iter()
             .chain(members.isolation().map(str::to_owned))
+            .chain(members.disconnection.clone())
             .collect(),
         ..of(&members.me, &members.about)
     };
@@ -133,6 +134,10 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
         differs.push(
             "its configured rules differ; set them with `larder rules set` instead".to_owned(),
         );
+    }
+    if mine.expire_after_s != its.expire_after_s {
+        let remedy = "give all nodes the same, or one may honour keys after it has expired";
+        differs.push(format!("it has another cluster.expire_after; {remedy}"));
     }
     let ahead = peer.clock_ahead_ms.unsigned_abs() / 1000;
     if ahead > CLOCK_MAX_S {

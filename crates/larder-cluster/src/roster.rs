@@ -3,9 +3,10 @@
 //! does no I/O and reads no clock.
 //!
 //! The roster is a last-writer-wins map that nodes merge by gossip and persist. A record is written
-//! only on first-hand evidence: a hello from the node itself, or an operator running `larder
-//! forget`. Gossip therefore never undoes a tombstone. A removed node that comes back does become a
-//! member again immediately: it has the cluster key and serves clients, so it must be counted.
+//! only on first-hand evidence: a hello from the node itself, its expiry, or an operator running
+//! `larder forget`. Gossip therefore never undoes a tombstone. A removed node that comes back does
+//! become a member again immediately: it has the cluster key and serves clients, so it must be
+//! counted.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -31,7 +32,7 @@ pub(crate) enum MemberState {
     Member,
     /// The node ran `larder leave`.
     Left,
-    /// An operator forgot the node, or a new node took over its address.
+    /// An operator forgot the node, it expired, or a new node took over its address.
     Forgotten,
 }
 

@@ -132,6 +132,9 @@ pub struct NodeInfo {
     /// Whether the node's release takes claims on names.
     #[serde(default)]
     pub claims_names: bool,
+    /// After how many seconds members expire, if they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expire_after_s: Option<u64>,
     /// A hash of the rules in the node's configuration.
     #[serde(default)]
     pub rules_digest: Option<u64>,

@@ -20,8 +20,8 @@ use larder_core::StoreKind;
 use crate::NodeView;
 
 /// The suggested fix for unreachable nodes.
-const AWAY_REMEDY: &str =
-    "start the missing nodes, or run `larder forget NODE` for any that is permanently gone";
+const AWAY_REMEDY: &str = "start the missing nodes, or run `larder forget NODE` for any that is \
+    permanently gone; under an autoscaler, set cluster.expire_after";
 /// The name of the check whose problems are about the members, and not about the node itself.
 pub(crate) const MEMBERS: &str = "node";
 

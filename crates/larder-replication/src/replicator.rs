@@ -161,10 +161,10 @@ impl Replicator {
     }
 
     /// Fetches the changes that this node missed while it was down, from the members, the seeds and
-    /// the addresses in `hints`. Call it before serving.
-    pub fn catch_up<'a>(&'a self, name: &'a str, mut hints: Vec<String>) -> BoxFuture<'a, ()> {
+    /// the addresses in `hints`. Call it before serving. Returns whether any node has answered.
+    pub fn catch_up<'a>(&'a self, name: &'a str, mut hints: Vec<String>) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let Some(transport) = self.transport.get() else { return };
+            let Some(transport) = self.transport.get() else { return false };
             hints.extend(transport.known().into_iter().take(PROBED_MAX).map(|it| it.address));
             let seeds = self.clock.within(REQUEST_TIMEOUT, transport.seeds().map(Ok)).await;
             hints.extend(seeds.unwrap_or_default().into_iter().take(SEEDS_MAX));
@@ -177,6 +177,7 @@ impl Replicator {
             if !results.is_empty() && results.iter().all(Result::is_err) {
                 tracing::info!(map = name, "no peer has answered yet; using the stored state");
             }
+            results.iter().any(Result::is_ok)
         })
     }
 

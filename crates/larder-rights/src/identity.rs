@@ -66,6 +66,8 @@ pub struct AccessControl {
 struct KeySet {
     owners: Vec<Credentials>,
     generation: u64,
+    /// Whether the keys may have been revoked without this node's knowledge.
+    is_suspended: bool,
     by_name: HashMap<Arc<str>, Arc<NamedKey>>,
     by_access_key: HashMap<Arc<str>, Arc<NamedKey>>,
 }
@@ -77,8 +79,9 @@ pub struct Identity {
     auth_method: AuthMethod,
     snapshots: Arc<RwLock<HashSet<String>>>,
     generation: u64,
-    /// `None` if the key does not exist or has been removed.
+    /// `None` if the key does not exist, has been removed, or is suspended.
     key: Option<Arc<NamedKey>>,
+    is_suspended: bool,
     session: Option<Arc<(Session, Option<Policy>)>>,
     /// The key that assumed this identity's key as a role. Only set if its permission to do so
     /// depends on the current time.
@@ -120,7 +123,11 @@ impl AccessControl {
     /// Replaces all named keys.
     pub(crate) fn set<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Arc<KeyRecord>)>) {
         self.edit(|previous| {
-            let mut keys = KeySet { owners: previous.owners.clone(), ..KeySet::default() };
+            let mut keys = KeySet {
+                owners: previous.owners.clone(),
+                is_suspended: previous.is_suspended,
+                ..KeySet::default()
+            };
             for (name, record) in records {
                 let same = previous.by_name.get(name).filter(|it| it.record == *record).cloned();
                 let key = same.unwrap_or_else(|| NamedKey::new(name, record));
@@ -146,6 +153,24 @@ impl AccessControl {
         }
         *self.keys.write() = Arc::new(keys);
         self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// Denies all requests of named keys, or honours them again.
+    pub fn set_suspended(&self, is_suspended: bool) {
+        if self.is_suspended() == is_suspended {
+            return;
+        }
+        self.edit(|previous| KeySet { is_suspended, ..previous.clone() });
+        if is_suspended {
+            tracing::warn!("refusing named keys until this node has reached its cluster");
+        } else {
+            tracing::info!("honouring named keys again");
+        }
+    }
+
+    /// Returns whether this node has been cut off for so long that its cluster may have forgotten it.
+    pub fn is_suspended(&self) -> bool {
+        self.keys.read().is_suspended
     }
 
     /// Registers a mounted snapshot, so that it is authorized like its origin.
@@ -264,7 +289,8 @@ impl AccessControl {
             auth_method,
             snapshots: Arc::clone(&self.snapshots),
             generation: keys.generation,
-            key: key.cloned(),
+            key: key.filter(|_| !keys.is_suspended).cloned(),
+            is_suspended: keys.is_suspended,
             session,
         })
     }
@@ -393,7 +419,12 @@ impl Identity {
         let request = &AccessRequest { mount, ..*request };
         let decision = match (&self.auth_method, self.key()) {
             (AuthMethod::Owner, _) => PolicyDecision::allow("owner"),
-            (_, None) => PolicyDecision::default(),
+            (_, None) => PolicyDecision {
+                allowed: false,
+                statement: self
+                    .is_suspended
+                    .then(|| "this node is cut off from its cluster".into()),
+            },
             _ if self.has_lapsed(environment.now) => PolicyDecision::default(),
             (_, Some(key)) => match key.policy.evaluate(request, environment) {
                 decision if store_decides && !decision.is_explicit_deny() => {

@@ -218,6 +218,7 @@ pub(crate) fn apply(
         ("join", "cluster", "join", Ok(join)),
         ("zone", "cluster", "zone", text(&zone)),
         ("cache_only", "cluster", "cache_only", Ok(overrides.cache_only.then_some(true.into()))),
+        ("expire_after", "cluster", "expire_after", text(&overrides.expire_after)),
         ("cluster_key", "cluster", "key_file", path(&overrides.cluster_key)),
     ] {
         value?.map_or(Ok(()), |it| layers.set(section, name, it, sources.source_of(flag)))?;

@@ -46,6 +46,9 @@ pub(crate) struct Overrides {
     /// Cache what this node reads, but own no share of the cluster's data.
     #[arg(long, help_heading = OVERRIDES)]
     pub(crate) cache_only: bool,
+    /// Forget a node that has been silent for this long, such as 1h, as under an autoscaler.
+    #[arg(long, value_name = "TIME", help_heading = OVERRIDES)]
+    pub(crate) expire_after: Option<String>,
     /// File containing the cluster's shared secret.
     #[arg(long, value_name = "FILE", env = "LARDER_CLUSTER_KEY", help_heading = OVERRIDES)]
     pub(crate) cluster_key: Option<PathBuf>,

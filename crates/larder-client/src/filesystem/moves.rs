@@ -158,6 +158,11 @@ impl Filesystem {
     }
 
     async fn request_claim(&self, change: Change<'_>, order: ClaimOrder) -> Result<MoveGuard> {
+        // Nodes that have forgotten this one no longer ask the witness, which excludes it.
+        if change.takes_a_name_away() && self.rights().is_suspended() {
+            let message = "this node is cut off from its cluster; see `larder status`";
+            return Err(larder_core::Error::unavailable(message).permanent());
+        }
         match self.claims.get().and_then(Weak::upgrade) {
             Some(claims) => claims.claim(change, order, &self.mounts(), &self.clock).await,
             None => Ok(MoveGuard::new(())),

@@ -121,9 +121,14 @@ impl ReplicatedKeyStore {
     /// Fetches and applies the changes that this node missed while it was down.
     /// Fails if a pending purge fails.
     pub async fn catch_up(&self) -> Result<()> {
-        self.replicator.catch_up(MAP, self.saved_peer_addresses()).await;
+        self.fetch_changes().await;
         let done = self.run_pending_purges().await;
         if self.pending_purges().is_empty() { Ok(()) } else { done }
+    }
+
+    /// Fetches the keys and purges of the other nodes. Returns whether any node has answered.
+    pub async fn fetch_changes(&self) -> bool {
+        self.replicator.catch_up(MAP, self.saved_peer_addresses()).await
     }
 
     /// Runs the purges that arrive by anti-entropy, until the future is dropped.

@@ -244,6 +244,10 @@ settings! {
         /// Cache what this node reads, but own no share of the cluster's data, so that nothing
         /// moves when the node comes or goes.
         cache_only: bool = false,
+        /// Forget a member that has been silent for this long, at least `5s`. A node that has not
+        /// reached its `join` addresses for as long refuses named keys. Give all nodes the same
+        /// value. If unset, [members](cluster.md#members) stay until `larder forget`.
+        expire_after: Option<HumanDuration>,
     }
 }
 

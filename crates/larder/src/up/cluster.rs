@@ -1,7 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Validates the cluster settings and joins the cluster.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use larder_cluster::{
     Cluster, ClusterKey, ClusterSettings, LocalServices, MountPeers, NodeInfo, PeerFrontEnd,
@@ -22,6 +27,10 @@ use crate::{
 
 /// The file in the state directory that lists the cluster's members.
 const MEMBERS: &str = "members";
+/// The file whose modification time is when this node last reached its seeds.
+const LAST_CONTACT: &str = "last-contact";
+/// A shorter expiry would not outlast a few heartbeats.
+const EXPIRY_MIN: Duration = Duration::from_secs(5);
 /// How long the check before a restart waits for a seed node.
 const SEED_WAIT_MAX: Duration = Duration::from_secs(3);
 
@@ -33,6 +42,7 @@ pub(super) struct PendingJoin {
     clock: Clock,
     /// The cluster's secret, if it has one.
     secret: Option<ClusterKey>,
+    last_contact_file: PathBuf,
 }
 
 /// Binds the peer listener, or returns `None` for a standalone node.
@@ -75,18 +85,22 @@ pub(super) fn join(
         serves_batches: true,
         shares_locks: true,
         claims_names: true,
+        expire_after_s: settings.expire_after.map(|it| it.0.as_secs()),
         ..NodeInfo::default()
     };
     let secret = key.is_secret().then(|| key.clone());
     let roster_file = state.path(MEMBERS);
     let settings = ClusterSettings { me, join, roster_file, key, tls, clock: clock.clone() };
     let nodes = Cluster::new(settings, about.clone())?;
-    Ok(Some(PendingJoin { front_end, nodes, about, clock, secret }))
+    let last_contact_file = state.path(LAST_CONTACT);
+    Ok(Some(PendingJoin { front_end, nodes, about, clock, secret, last_contact_file }))
 }
 
-/// Validates the advertised address.
-/// Fails with `Invalid` if no node could connect to it.
+/// Validates the expiry of members, and that other nodes could connect to the advertised address.
 pub(super) fn check(settings: &config::Cluster) -> Result<()> {
+    if settings.expire_after.is_some_and(|it| it.0 < EXPIRY_MIN) {
+        return Err(Error::invalid("expire_after must be at least 5s; leave it out for no expiry"));
+    }
     let Some(advertised) = &settings.advertise else { return Ok(()) };
     let is_reachable = |it: http::uri::Authority| {
         it.port_u16().is_some_and(|port| port > 0) && !matches!(it.host(), "" | "0.0.0.0" | "[::]")
@@ -156,7 +170,7 @@ impl PendingJoin {
     /// Announces this node and starts reading from peers. Runs until the returned `JoinSet` is
     /// dropped.
     pub(super) fn start(self, components: &ServerComponents) -> (JoinSet<()>, Option<ClusterKey>) {
-        let Self { front_end, nodes, about, clock, secret } = self;
+        let Self { front_end, nodes, about, clock, secret, last_contact_file } = self;
         let ServerComponents {
             worker, filesystem, jobs, key_store, observer, uploads, mounts, ..
         } = components;
@@ -183,6 +197,10 @@ impl PendingJoin {
         };
         let mut running = JoinSet::new();
         running.spawn(front_end.run(Arc::clone(&nodes), services));
+        if let Some(after) = about.expire_after_s.map(Duration::from_secs) {
+            let keys = Arc::clone(key_store);
+            running.spawn(Arc::clone(&nodes).expire_members(after, last_contact_file, keys));
+        }
         let (answering, mounted) = (Arc::clone(worker), Arc::clone(filesystem));
         // Evaluated on every call, because mounts come and go.
         let shared = move || -> BTreeMap<_, _> {
