@@ -139,6 +139,18 @@ have_releases() {
     rm -rf "$place"
 }
 
+# Its go.mod has replacements, which `go install` refuses, so it is built in a copy of its source.
+have_csi_provisioner() {
+    local source copy=$PWD/.tools/csi-provisioner code
+    [ ! -x .tools/bin/csi-provisioner ] || return 0
+    source=$(timeout 600 go mod download -json github.com/kubernetes-csi/external-provisioner/v5@v5.3.0 | jq -er .Dir) \
+        || complain "the source of csi-provisioner could not be downloaded" || return 1
+    rm -rf "$copy" && cp -r --no-preserve=mode "$source" "$copy" || return 1
+    CGO_ENABLED=0 timeout 1800 go build -C "$copy" -mod=mod -buildvcs=false -o ../bin/ ./cmd/csi-provisioner; code=$?
+    rm -rf "$copy"
+    [ $code = 0 ] || complain "csi-provisioner could not be built"
+}
+
 # helm, kubeconform and csi-sanity as .tools/bin/NAME, and the programs of tests/testbed/kubernetes.sh.
 have_kubernetes_tools() {
     have_server helm kubernetes-helm=4.2.0 || return 1
@@ -149,7 +161,7 @@ have_kubernetes_tools() {
         command -v "$name" >/dev/null || CGO_ENABLED=0 GOBIN=$PWD/.tools/bin timeout 1200 go install "$module" \
             || complain "$name could not be built" || return 1
     done
-    have_kubernetes
+    have_csi_provisioner && have_kubernetes
 }
 
 # Debian 12's kernel and BusyBox, unpacked in .tools/old-kernel, and QEMU to run them.

@@ -117,6 +117,21 @@ csi:
   annotations: {}
   # Any pod spec fields. Placement, priority and imagePullSecrets default to those of mount.pod.
   pod: {}
+  storageClass:
+    # A directory of a writable mount, such as /lake/volumes. Each claim gets a directory below it.
+    path: ""
+    # The default is the name of the Service.
+    name: ""
+    # Delete removes a volume's files with its claim. Retain keeps them.
+    reclaimPolicy: Delete
+    annotations: {}
+  # Kubernetes' external-provisioner, which runs if storageClass.path is set.
+  provisioner:
+    image: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+    resources:
+      requests: {cpu: 10m, memory: 64Mi}
+    # Any pod spec fields. It must run on a machine that has the driver.
+    pod: {}
 
 # The Service for clients: S3 on port 9710, HTTP on 9711.
 service:

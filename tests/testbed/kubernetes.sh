@@ -5,6 +5,7 @@
 #   kubernetes.sh run DIR [SECONDS]      runs it until it is killed, at most for SECONDS (an hour).
 #                                        DIR/ready appears once it can run pods; logs are in DIR/log
 #   kubernetes.sh enter DIR COMMAND...   runs a command on the node, such as kubectl or helm
+#   kubernetes.sh import DIR PROGRAM     makes the image localhost/PROGRAM:1 of a static program
 #
 # The node is 10.88.0.1 and has no route to any other network. Its image localhost/busybox:1 has a
 # shell; `ctr -n k8s.io images import FILE` adds others. Resource limits are not enforced, because
@@ -14,7 +15,7 @@ tools=$(realpath "$(dirname "$0")/../../.tools")
 debian=$tools/kubernetes/debian
 node=10.88.0.1
 namespaces=(--mount --net --uts --ipc --pid)
-[ $# -ge 2 ] || { echo "usage: $0 run DIR [SECONDS] | enter DIR COMMAND..." >&2; exit 2; }
+[ $# -ge 2 ] || { echo "usage: $0 run DIR [SECONDS] | enter DIR COMMAND... | import DIR PROGRAM" >&2; exit 2; }
 verb=$1 dir=$(realpath -m "$2"); shift 2
 environment=(
     "PATH=$dir/bin:$tools/kubernetes/conda/bin:$debian/usr/bin:$debian/usr/sbin:$tools/bin:$PATH:/usr/sbin"
@@ -118,21 +119,26 @@ EOF
     printf '.:53 {\n bind %s\n errors\n kubernetes cluster.local {\n  kubeconfig %s testbed\n }\n}\n' "$node" "$dir/kubeconfig" >Corefile
 }
 
-# An image in the format of `docker save`.
-import_busybox() {
-    local it digest
-    mkdir -p image/files/{bin,tmp}
-    cp "$(find "$debian" -type f -path '*bin/busybox')" image/files/bin
-    for it in $(image/files/bin/busybox --list); do [ "$it" = busybox ] || ln -s busybox "image/files/bin/$it"; done
-    chmod 1777 image/files/tmp
-    tar -C image/files -cf image/layer.tar .
-    digest=$(sha256sum <image/layer.tar)
-    cat >image/config.json <<EOF
-{"architecture": "$(dpkg --print-architecture)", "os": "linux", "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "inf"]},
+# pack_image NAME CONFIG: prints NAME/files as an image in the format of `docker save`.
+pack_image() {
+    local digest
+    tar -C "$1/files" -cf "$1/layer.tar" .
+    digest=$(sha256sum <"$1/layer.tar")
+    cat >"$1/config.json" <<EOF
+{"architecture": "$(dpkg --print-architecture)", "os": "linux", "config": $2,
  "rootfs": {"type": "layers", "diff_ids": ["sha256:${digest%% *}"]}}
 EOF
-    echo '[{"Config": "config.json", "RepoTags": ["localhost/busybox:1"], "Layers": ["layer.tar"]}]' >image/manifest.json
-    tar -C image -c manifest.json config.json layer.tar | ctr -n k8s.io images import -
+    echo '[{"Config": "config.json", "RepoTags": ["localhost/'"$1"':1"], "Layers": ["layer.tar"]}]' >"$1/manifest.json"
+    tar -C "$1" -c manifest.json config.json layer.tar
+}
+
+import_busybox() {
+    local it
+    mkdir -p busybox/files/{bin,tmp}
+    cp "$(find "$debian" -type f -path '*bin/busybox')" busybox/files/bin
+    for it in $(busybox/files/bin/busybox --list); do [ "$it" = busybox ] || ln -s busybox "busybox/files/bin/$it"; done
+    chmod 1777 busybox/files/tmp
+    pack_image busybox '{"Env": ["PATH=/bin"], "Cmd": ["sleep", "inf"]}' | ctr -n k8s.io images import -
 }
 
 start() { "$@" >>"log/$1" 2>&1 & }
@@ -209,5 +215,10 @@ case $verb in
         init=$(pgrep -P "$pid" -f " init $dir ") || { echo "no cluster is running in $dir" >&2; exit 2; }
         exec nsenter --target "$init" "${namespaces[@]}" --wdns="$PWD" env -i "${environment[@]}" "$@"
         ;;
-    *) echo "unknown command '$verb'; the commands are run and enter" >&2; exit 2 ;;
+    import)
+        name=$(basename "$1")
+        install -D "$1" "$dir/$name/files/$name"
+        (cd "$dir" && pack_image "$name" '{"Entrypoint": ["/'"$name"'"]}') | "$0" enter "$dir" ctr -n k8s.io images import -
+        ;;
+    *) echo "unknown command '$verb'; the commands are run, enter and import" >&2; exit 2 ;;
 esac

@@ -37,4 +37,7 @@ pub use problem::Problem;
 pub use requests::{ExplainResponse, WaitingRequest, WaitingRequests};
 pub use restart::{MountContinuity, ServerRun};
 pub use status::{FrontEndAddress, FuseFeature, StatusDocument};
-pub use volumes::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
+pub use volumes::{
+    ProvisionedVolume, VolumeControl, VolumeProvisioner, VolumeRequest, VolumeSource, VolumeUsage,
+    VolumesInUse,
+};

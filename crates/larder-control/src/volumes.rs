@@ -17,6 +17,42 @@ pub trait VolumeControl: Send + Sync {
     fn release_unused(&self, in_use: VolumesInUse) -> BoxFuture<'_, Result<()>>;
 }
 
+/// Creates and deletes the directories of PersistentVolumeClaims. Each call may be repeated.
+pub trait VolumeProvisioner: Send + Sync {
+    /// Creates a volume, or returns the one that has been created at its path before.
+    /// Fails with `AlreadyExists` if the directory has other files.
+    fn create(&self, volume: ProvisionedVolume) -> BoxFuture<'_, Result<ProvisionedVolume>>;
+
+    /// Returns the volume at `path`, if this provisioner has created one there.
+    fn find(&self, path: String) -> BoxFuture<'_, Result<Option<ProvisionedVolume>>>;
+
+    /// Deletes the volume at `path` with its files. Leaves any other directory alone.
+    /// Fails with `Unavailable` while the job that removes the files is running.
+    fn delete(&self, path: String) -> BoxFuture<'_, Result<()>>;
+
+    /// Returns the latest count of the volume at `path`, if this provisioner has created it.
+    /// Fails with `Unavailable` while the first count is running.
+    fn usage(&self, path: String) -> BoxFuture<'_, Result<Option<VolumeUsage>>>;
+}
+
+/// The directory of a claim: the body and the reply of `POST /v1/volumes/create`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ProvisionedVolume {
+    /// `/mount/directory/namespace/name`.
+    pub path: String,
+    /// The size that the claim asked for, in bytes. It is not enforced.
+    pub capacity: u64,
+}
+
+/// What a volume holds: the reply of `POST /v1/volumes/usage`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct VolumeUsage {
+    /// The size that the claim asked for, in bytes.
+    pub capacity: u64,
+    /// The total size of the files, which is an estimate if they are many.
+    pub bytes: u64,
+}
+
 /// Asks for a directory with the rights of a token's key: the body of `POST /v1/volumes`.
 #[derive(derive_more::Debug, Clone, Serialize, Deserialize)]
 pub struct VolumeRequest {

@@ -10,9 +10,8 @@ import subprocess
 import sys
 import time
 
-import grpc
 import pytest
-from support.csi import Node, field, mounts_below, run_in_user_namespace
+from support.csi import Node, field, mounts_below, refusal, run_in_user_namespace
 from support.harness import WAIT_S, is_mounted, rounds, until
 from support.proxied_lake import error_of
 
@@ -28,12 +27,6 @@ def node(tmp_path):
         yield made
     finally:
         made.close()
-
-
-def refusal(work, *arguments, **options):
-    with pytest.raises(grpc.RpcError) as caught:
-        work(*arguments, **options)
-    return f"{caught.value.code().name}: {caught.value.details()}"
 
 
 def holds_mounts(process):
@@ -150,7 +143,7 @@ def test_refusals_name_the_remedy_and_leave_nothing(node):
         assert text.startswith(code) and remedy in text, text
         assert not node.target("pod").exists()
     assert refusal(node.call, "/csi.v1.Node/NodePublishVolume", b"\xff").startswith("INVALID_ARGUMENT")
-    assert refusal(node.call, "/csi.v1.Node/NodeGetVolumeStats").startswith("UNIMPLEMENTED")
+    assert refusal(node.call, "/csi.v1.Node/NodeStageVolume").startswith("UNIMPLEMENTED")
 
     made = node.publish("pod", "ana", "/lake/ana/out/run 1", create="true")
     (made / "f").write_text("x")

@@ -113,6 +113,17 @@ def test_sizes_are_quantities_and_the_cache_fits_its_claim():
 
 
 @HELM
+def test_a_storage_class_brings_a_provisioner_that_runs_beside_a_driver():
+    storage = {"storageClass": {"path": "/lake/volumes"}}
+    assert "Deployment-provisioner" not in resources(csi=ON) and "needs csi.enabled" in render(csi=storage).stderr
+    made = resources(csi={**ON, **storage}, mount={"pod": {"nodeSelector": {"pool": "gpu"}}})
+    assert made["StorageClass"]["parameters"] == {"path": "/lake/volumes"}
+    pod = pod_of(made["Deployment-provisioner"])
+    # With the driver's tolerations it would never leave a machine that has failed.
+    assert pod["nodeSelector"] == {"pool": "gpu"} and "tolerations" not in pod
+
+
+@HELM
 def test_the_driver_runs_wherever_the_mount_does():
     made = resources(csi=ON, mount={"cacheOnly": True})
     assert {"--keep-mount", "--cache-only"} <= set(arguments(made["DaemonSet-mount"])) - set(arguments(made["StatefulSet"]))

@@ -38,7 +38,8 @@ SMALL = {"cacheSize": "1Gi", "resources": {"requests": {"cpu": "10m", "memory": 
 VALUES = {
     "image": {"repository": "localhost/larder", "pullPolicy": "Never"}, "existingSecret": "larder",
     "config": mount("s3://origin", writable=True, shared=True) + ISSUER, "env": [{"name": k, "value": v} for k, v in STORE.items()],
-    "server": SMALL, "mount": {**SMALL, "cacheOnly": True}, "csi": {"enabled": True},
+    "server": SMALL, "mount": {**SMALL, "cacheOnly": True},
+    "csi": {"enabled": True, "storageClass": {"path": "/lake/ana/volumes"}, "provisioner": {"image": "localhost/csi-provisioner:1"}},
     "ingress": {"enabled": True, "s3Host": "s3.example"}, "networkPolicy": {"enabled": True},
 }
 
@@ -108,6 +109,7 @@ def fill_store(cluster):
 
 def install(cluster, archive):
     cluster.run("ctr", "-n", "k8s.io", "images", "import", archive)
+    cluster.import_program("csi-provisioner")
     fill_store(cluster)
     # Like a pool of GPU machines: a DaemonSet that does not tolerate this gets no pod.
     cluster.kubectl("taint", "node", "node1", "gpu=true:NoSchedule")
@@ -261,14 +263,38 @@ def test_a_wrong_path_and_a_missing_key_are_events_with_a_remedy(cluster):
 
 
 @pytest.mark.skipif(not shutil.which("csi-sanity"), reason="csi-sanity is missing")
-def test_csi_sanity_accepts_the_identity_and_node_services(cluster):
-    report, place = cluster.directory / "sanity.xml", "/var/lib/kubelet"
+def test_csi_sanity_accepts_the_services(cluster):
+    report, parameters, place = cluster.directory / "sanity.xml", cluster.directory / "sanity.yaml", "/var/lib/kubelet"
+    parameters.write_text(json.dumps({"path": "/lake/sanity", "csi.storage.k8s.io/pvc/namespace": "default"}))
     (socket,) = cluster.run("find", f"{place}/plugins_registry", "-type", "s").split()
-    # The skipped case creates its volume with the controller service, without asking whether there is one.
-    cluster.run("csi-sanity", f"--csi.endpoint={socket}", f"--csi.mountdir={place}/sanity",
-                f"--csi.stagingdir={place}/sanity-staging", "--ginkgo.focus=Identity Service|Node Service",
-                "--ginkgo.skip=should remove target path", f"--ginkgo.junit-report={report}", "--ginkgo.no-color", "--ginkgo.fail-fast")
-    assert [it.get("status") for it in xml.etree.ElementTree.parse(report).iter("testcase")].count("passed") >= 10
+    publishing = "Node Service should (work|be idempotent)|should remove target path|does not exist on the specified path"
+    cluster.run("csi-sanity", f"--csi.endpoint={socket}", f"--csi.mountdir={place}/sanity", f"--csi.stagingdir={place}/sanity-staging",
+                f"--csi.testvolumeparameters={parameters}", f"--ginkgo.skip={publishing}", f"--ginkgo.junit-report={report}",
+                "--ginkgo.no-color")
+    assert [it.get("status") for it in xml.etree.ElementTree.parse(report).iter("testcase")].count("passed") >= 25
+
+
+def test_a_claim_is_all_that_a_user_writes(cluster):
+    def keys():
+        return [it["Key"] for it in cluster.s3.list_objects_v2(Bucket="origin", Prefix="ana/volumes/").get("Contents", [])]
+
+    def used():
+        (pod,) = [it for it in cluster.node_statistics()["pods"] if it["podRef"]["name"] == "claimant"] or [{}]
+        return [(it["usedBytes"], it["capacityBytes"]) for it in pod.get("volume", []) if "pvcRef" in it]
+
+    size = {"requests": {"storage": "1Gi"}}
+    cluster.apply(resource("PersistentVolumeClaim", "scratch",
+                           spec={"storageClassName": "larder", "accessModes": ["ReadWriteMany"], "resources": size}))
+    directory = "ana/volumes/default/pvc-" + cluster.get("pvc", "scratch")["metadata"]["uid"]
+    cluster.until(lambda: f"{directory}/" in keys())
+    cluster.s3.put_object(Bucket="origin", Key=f"{directory}/input", Body=bytes(5000))
+    cluster.start_pod("claimant", "ana", data={"persistentVolumeClaim": {"claimName": "scratch"}})
+    cluster.await_pod("claimant")
+    assert cluster.until(used) == [(5000, 2**30)]
+    assert cluster.shell("claimant", "mkdir /data/a && echo b >/data/a/b") == ""
+    assert stored(cluster, f"{directory}/a/b") == b"b\n"
+    cluster.kubectl("delete", "pod/claimant", "pvc/scratch")
+    cluster.until(lambda: keys() == [] and "pvc-" not in cluster.kubectl("get", "pv"))
 
 
 def test_a_reader_sees_no_error_during_an_upgrade_or_when_a_component_is_killed(cluster):

@@ -3,6 +3,7 @@
 
 import contextlib
 import ctypes
+import io
 import json
 import os
 import pathlib
@@ -12,6 +13,7 @@ import tempfile
 import time
 
 import grpc
+import pytest
 
 from support.harness import BINARIES, WAIT_S, Larder, call, clean_environment, free_port, until
 from support.named_keys import give
@@ -32,6 +34,20 @@ def field(number, value):
 
 def varint(number):
     return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
+
+
+def fields(message):
+    """The numbers and the byte strings of a protobuf message, by their field numbers."""
+    stream, found = io.BytesIO(message), {}
+
+    def number():
+        (byte,) = stream.read(1)
+        return byte if byte < 128 else byte & 127 | number() << 7
+
+    while stream.tell() < len(message):
+        tag, value = number(), number()
+        found[tag >> 3] = stream.read(value) if tag & 7 == 2 else value
+    return found
 
 
 def mounts_below(directory):
@@ -63,6 +79,12 @@ def run_in_user_namespace(volume, script, *arguments):
             raise OSError(ctypes.get_errno(), "mount_setattr")
         command = ["nsenter", "--user", f"--target={holder.pid}", "sh", "-c", script, *arguments]
         subprocess.run(command, cwd=f"/proc/self/fd/{tree}", pass_fds=[tree], check=True, timeout=WAIT_S)
+
+
+def refusal(work, *arguments, **options):
+    with pytest.raises(grpc.RpcError) as caught:
+        work(*arguments, **options)
+    return f"{caught.value.code().name}: {caught.value.details()}"
 
 
 class Node:
@@ -145,6 +167,21 @@ class Node:
 
     def unpublish(self, pod):
         self.call("/csi.v1.Node/NodeUnpublishVolume", field(1, "volume") + field(2, str(self.target(pod))))
+
+    def create_volume(self, name, namespace="team", capacity=1000, more=b"", **parameters):
+        """Returns the volume's id."""
+        parameters = {"path": "/lake/shared", "csi.storage.k8s.io/pvc/namespace": namespace, **parameters}
+        request = field(1, name) + field(2, field(1, capacity)) + field(3, field(2, b"") + field(3, field(1, 5)))
+        reply = self.call("/csi.v1.Controller/CreateVolume", request + field(4, parameters) + more)
+        return fields(fields(reply)[1])[2].decode()
+
+    def delete_volume(self, volume):
+        self.call("/csi.v1.Controller/DeleteVolume", field(1, volume))
+
+    def usage(self, volume, pod):
+        """The available, total and used bytes, or None."""
+        reply = fields(self.call("/csi.v1.Node/NodeGetVolumeStats", field(1, volume) + field(2, str(self.target(pod)))))
+        return [fields(reply[1]).get(it, 0) for it in (1, 2, 3)] if reply else None
 
     def mounts(self):
         return mounts_below(self.directory) + mounts_below(self.kubelet)

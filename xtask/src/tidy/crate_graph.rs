@@ -74,6 +74,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
             "larder-client",
             "larder-control",
             "larder-fuse",
+            "larder-jobs",
             "larder-keeper",
             "larder-staging",
             "larder-protocol",

@@ -62,7 +62,7 @@ pub(super) struct NodePublishVolumeRequest {
     pub(super) volume_context: BTreeMap<String, String>,
 }
 
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct VolumeCapability {
     /// Absent for a block volume.
     #[prost(message, optional, tag = "2")]
@@ -71,13 +71,13 @@ pub(super) struct VolumeCapability {
     pub(super) access_mode: Option<AccessMode>,
 }
 
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct MountVolume {
     #[prost(string, repeated, tag = "2")]
     pub(super) mount_flags: Vec<String>,
 }
 
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct AccessMode {
     #[prost(int32, tag = "1")]
     mode: i32,
@@ -96,4 +96,130 @@ pub(super) struct NodeUnpublishVolumeRequest {
     pub(super) volume_id: String,
     #[prost(string, tag = "2")]
     pub(super) target_path: String,
+}
+
+/// The reply to `GetPluginCapabilities`, `ControllerGetCapabilities` and `NodeGetCapabilities`,
+/// which have the same encoding.
+#[derive(Message)]
+pub(super) struct Capabilities {
+    #[prost(message, repeated, tag = "1")]
+    capabilities: Vec<Capability>,
+}
+
+#[derive(Message)]
+struct Capability {
+    /// The `Service` or `RPC`, whose only field is its type.
+    #[prost(message, optional, tag = "1")]
+    kind: Option<i32>,
+}
+
+impl Capabilities {
+    pub(super) const CONTROLLER_SERVICE: i32 = 1;
+    pub(super) const CREATE_DELETE_VOLUME: i32 = 1;
+    pub(super) const GET_VOLUME_STATS: i32 = 2;
+
+    pub(super) fn only(kind: i32) -> Self {
+        Self { capabilities: vec![Capability { kind: Some(kind) }] }
+    }
+}
+
+#[derive(Message)]
+pub(super) struct CreateVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(message, optional, tag = "2")]
+    pub(super) capacity_range: Option<CapacityRange>,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) volume_capabilities: Vec<VolumeCapability>,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub(super) parameters: BTreeMap<String, String>,
+    #[prost(message, optional, tag = "6")]
+    pub(super) volume_content_source: Option<()>,
+}
+
+/// Zero stands for no bound.
+#[derive(Clone, Copy, Message)]
+pub(super) struct CapacityRange {
+    #[prost(int64, tag = "1")]
+    pub(super) required_bytes: i64,
+    #[prost(int64, tag = "2")]
+    pub(super) limit_bytes: i64,
+}
+
+#[derive(Message)]
+pub(super) struct CreateVolumeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) volume: Option<CreatedVolume>,
+}
+
+#[derive(Message)]
+pub(super) struct CreatedVolume {
+    #[prost(uint64, tag = "1")]
+    pub(super) capacity_bytes: u64,
+    #[prost(string, tag = "2")]
+    pub(super) volume_id: String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub(super) volume_context: BTreeMap<String, String>,
+}
+
+#[derive(Message)]
+pub(super) struct DeleteVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub(super) volume_id: String,
+}
+
+#[derive(Message)]
+pub(super) struct ValidateVolumeCapabilitiesRequest {
+    #[prost(string, tag = "1")]
+    pub(super) volume_id: String,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) volume_capabilities: Vec<VolumeCapability>,
+}
+
+#[derive(Message)]
+pub(super) struct ValidateVolumeCapabilitiesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) confirmed: Option<Confirmed>,
+    #[prost(string, tag = "2")]
+    pub(super) message: String,
+}
+
+#[derive(Message)]
+pub(super) struct Confirmed {
+    #[prost(message, repeated, tag = "2")]
+    pub(super) volume_capabilities: Vec<VolumeCapability>,
+}
+
+#[derive(Message)]
+pub(super) struct NodeGetVolumeStatsRequest {
+    #[prost(string, tag = "1")]
+    pub(super) volume_id: String,
+    #[prost(string, tag = "2")]
+    pub(super) volume_path: String,
+}
+
+#[derive(Message)]
+pub(super) struct NodeGetVolumeStatsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) usage: Vec<Usage>,
+}
+
+#[derive(Message)]
+pub(super) struct Usage {
+    #[prost(uint64, tag = "1")]
+    available: u64,
+    #[prost(uint64, tag = "2")]
+    total: u64,
+    #[prost(uint64, tag = "3")]
+    used: u64,
+    #[prost(int32, tag = "4")]
+    unit: i32,
+}
+
+impl Usage {
+    const BYTES: i32 = 1;
+
+    pub(super) fn in_bytes(used: u64, total: u64) -> Self {
+        Self { available: total.saturating_sub(used), total, used, unit: Self::BYTES }
+    }
 }

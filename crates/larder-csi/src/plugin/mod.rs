@@ -3,12 +3,16 @@
 //!
 //! `endpoints` listens, `grpc` and `messages` are the protocol, `service` answers the calls,
 //! `volume` parses a volume's definition, `publish` publishes it, and `bind` mounts it.
+//! `controller` answers the calls about the volumes of claims, which the `external-provisioner`
+//! makes on one of the nodes. Both ask the node's server through `server_link`.
 
 mod bind;
+mod controller;
 mod endpoints;
 mod grpc;
 mod messages;
 mod publish;
+mod server_link;
 mod service;
 #[cfg(test)]
 mod tests;

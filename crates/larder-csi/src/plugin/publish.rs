@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::{
     bind::{self, DetachedMount},
+    server_link::{STEP_WAIT_MAX, ServerLink},
     volume::Volume,
 };
 use crate::{
@@ -26,16 +27,11 @@ use crate::{
     status::{Code, Status},
 };
 
-/// How long a publication waits for the server, and then for the directory. Together they stay
-/// below the time for which the server keeps a mount that has no volume.
-const STEP_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Interval between reports of the mounts that are in use.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) struct Publisher {
-    /// The server's state directory.
-    state: PathBuf,
-    pub(super) node: String,
+    pub(super) server: ServerLink,
     /// The targets of the calls in progress.
     busy: Mutex<BTreeSet<PathBuf>>,
 }
@@ -51,7 +47,7 @@ impl Drop for TargetGuard<'_> {
 
 impl Publisher {
     pub(super) fn new(state: PathBuf, node: String) -> Self {
-        Self { state, node, busy: Mutex::default() }
+        Self { server: ServerLink { state, node }, busy: Mutex::default() }
     }
 
     pub(super) async fn publish(&self, volume: &Volume) -> Result<(), Status> {
@@ -82,17 +78,24 @@ impl Publisher {
         let (path, key) = (volume.path(), volume.key.clone());
         let (token, user_namespace) = (volume.token()?, volume.user_namespace);
         let request = VolumeRequest { token, key, path: path.clone(), user_namespace };
-        let source: VolumeSource = self.ask("/v1/volumes", &request).await?;
+        let source: VolumeSource = self.server.ask("/v1/volumes", &request).await?;
         let (key, names) = (source.key.clone(), volume.names.clone());
         let (creates, options, target) = (volume.creates, volume.options, volume.target.clone());
         let cloning = blocking(move || DetachedMount::of(&source, &names, creates, options));
-        let mount = timeout(STEP_WAIT_MAX, cloning).await.map_err(|_| self.no_answer())??;
+        let mount =
+            timeout(STEP_WAIT_MAX, cloning).await.map_err(|_| self.server.no_answer())??;
         blocking(move || mount.attach(&target)).await?;
         tracing::info!(
             target: "larder::csi::publish", pod = volume.pod, path, key,
             "published a volume"
         );
         Ok(())
+    }
+
+    /// Fails with `NotFound` unless a volume is mounted on `target`.
+    pub(super) async fn check_published(&self, target: PathBuf) -> Result<(), Status> {
+        let path = blocking(move || Ok(bound_path(&mount_table()?, &target))).await?;
+        path.map(drop).ok_or_else(|| Code::NotFound.because("no volume is published at that path"))
     }
 
     pub(super) async fn unpublish(&self, target: &Path) -> Result<(), Status> {
@@ -108,7 +111,8 @@ impl Publisher {
         let target = target.to_owned();
         let path = blocking(move || Ok(bound_path(&mount_table()?, &target))).await?;
         let Some(path) = path else { return Ok(()) };
-        let Ok(Ok(server)) = timeout(STEP_WAIT_MAX, ControlClient::connect(&self.state)).await
+        let Ok(Ok(server)) =
+            timeout(STEP_WAIT_MAX, ControlClient::connect(&self.server.state)).await
         else {
             return Ok(());
         };
@@ -121,7 +125,7 @@ impl Publisher {
             Err(_) => Err(Code::Unavailable.because(format!(
                 "the files that were written in {path} are still being uploaded; `larder status` \
                  on the node {} shows them",
-                self.node
+                self.server.node
             ))),
         }
     }
@@ -132,35 +136,10 @@ impl Publisher {
             Clock::system().sleep(REPORT_INTERVAL).await;
             if let Ok(devices) = blocking(|| Ok(devices_in_use(&mount_table()?))).await {
                 // The next report reaches a server that is absent now.
-                let _ = self.ask::<()>("/v1/volumes/in-use", &VolumesInUse { devices }).await;
+                let _ =
+                    self.server.ask::<()>("/v1/volumes/in-use", &VolumesInUse { devices }).await;
             }
         }
-    }
-
-    async fn ask<T: serde::de::DeserializeOwned>(
-        &self,
-        route: &str,
-        body: &(impl serde::Serialize + Sync),
-    ) -> Result<T, Status> {
-        let asking = async { ControlClient::connect(&self.state).await?.post(route, body).await };
-        match timeout(STEP_WAIT_MAX, asking).await {
-            Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(ControlError::Error(error))) => Err(error.into()),
-            Ok(Err(ControlError::NotRunning(_))) => Err(self.server_problem("is not running")),
-            Err(_) => Err(self.no_answer()),
-        }
-    }
-
-    fn no_answer(&self) -> Status {
-        self.server_problem("does not answer")
-    }
-
-    fn server_problem(&self, problem: &str) -> Status {
-        Code::Unavailable.because(format!(
-            "Larder's server {problem} on the node {}; check the state and the log of its mount \
-             pod there. The volume is mounted as soon as the server is back",
-            self.node
-        ))
     }
 
     fn claim(&self, target: &Path) -> Result<TargetGuard<'_>, Status> {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Answers the kubelet's registration calls, and the Identity and Node services of CSI.
+//! Answers the kubelet's registration calls, and the services of CSI.
 
 use std::sync::Arc;
 
@@ -7,12 +7,14 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
+    controller,
     messages::{
-        GetPluginInfoResponse, NodeGetInfoResponse, NodeUnpublishVolumeRequest, PluginInfo,
-        ProbeResponse, RegistrationStatus,
+        Capabilities, DeleteVolumeRequest, GetPluginInfoResponse, NodeGetInfoResponse,
+        NodeGetVolumeStatsRequest, NodeUnpublishVolumeRequest, PluginInfo, ProbeResponse,
+        RegistrationStatus,
     },
     publish::Publisher,
-    volume::{Volume, parse_target},
+    volume::{Volume, parse_target, require},
 };
 use crate::status::{Code, Status};
 
@@ -50,12 +52,51 @@ impl NodeService {
                 Ok(GetPluginInfoResponse { name, vendor_version }.encode_to_vec())
             }
             "/csi.v1.Identity/Probe" => Ok(ProbeResponse { ready: Some(true) }.encode_to_vec()),
-            // The driver has none of the optional capabilities.
-            "/csi.v1.Identity/GetPluginCapabilities" | "/csi.v1.Node/NodeGetCapabilities" => {
-                Ok(Vec::new())
+            "/csi.v1.Identity/GetPluginCapabilities" => {
+                Ok(Capabilities::only(Capabilities::CONTROLLER_SERVICE).encode_to_vec())
+            }
+            _ if method.starts_with("/csi.v1.Controller/") => {
+                self.call_controller(method, request).await
+            }
+            _ => self.call_node(method, request).await,
+        }
+    }
+
+    async fn call_controller(&self, method: &str, request: Bytes) -> Result<Vec<u8>, Status> {
+        let server = &self.publisher.server;
+        match method {
+            "/csi.v1.Controller/ControllerGetCapabilities" => {
+                Ok(Capabilities::only(Capabilities::CREATE_DELETE_VOLUME).encode_to_vec())
+            }
+            "/csi.v1.Controller/CreateVolume" => {
+                Ok(controller::create(server, decode(request)?).await?.encode_to_vec())
+            }
+            "/csi.v1.Controller/DeleteVolume" => {
+                let DeleteVolumeRequest { volume_id } = decode(request)?;
+                controller::delete(server, volume_id).await.map(|()| Vec::new())
+            }
+            "/csi.v1.Controller/ValidateVolumeCapabilities" => {
+                Ok(controller::validate(server, decode(request)?).await?.encode_to_vec())
+            }
+            _ => Err(unimplemented(method)),
+        }
+    }
+
+    async fn call_node(&self, method: &str, request: Bytes) -> Result<Vec<u8>, Status> {
+        let server = &self.publisher.server;
+        match method {
+            "/csi.v1.Node/NodeGetCapabilities" => {
+                Ok(Capabilities::only(Capabilities::GET_VOLUME_STATS).encode_to_vec())
+            }
+            "/csi.v1.Node/NodeGetVolumeStats" => {
+                let NodeGetVolumeStatsRequest { volume_id, volume_path } = decode(request)?;
+                require("volume id", &volume_id)?;
+                require("volume path", &volume_path)?;
+                self.publisher.check_published(volume_path.into()).await?;
+                Ok(controller::statistics(server, volume_id).await?.encode_to_vec())
             }
             "/csi.v1.Node/NodeGetInfo" => {
-                Ok(NodeGetInfoResponse { node_id: self.publisher.node.clone() }.encode_to_vec())
+                Ok(NodeGetInfoResponse { node_id: server.node.clone() }.encode_to_vec())
             }
             "/csi.v1.Node/NodePublishVolume" => {
                 let volume = Volume::parse(&decode(request)?)?;
@@ -72,9 +113,13 @@ impl NodeService {
                 let target = parse_target(&volume_id, &target_path)?;
                 self.publisher.unpublish(&target).await.map(|()| Vec::new())
             }
-            _ => Err(Code::Unimplemented.because(format!("the driver does not serve {method}"))),
+            _ => Err(unimplemented(method)),
         }
     }
+}
+
+fn unimplemented(method: &str) -> Status {
+    Code::Unimplemented.because(format!("the driver does not serve {method}"))
 }
 
 fn decode<T: Message + Default>(request: Bytes) -> Result<T, Status> {

@@ -212,7 +212,7 @@ async fn replies_have_the_field_numbers_of_the_specifications() {
         ("/pluginregistration.Registration/GetInfo", "\x0a\x09CSIPlugin\x12\x01d\x22\x051.0.0"),
         ("/csi.v1.Identity/Probe", "\x0a\x02\x08\x01"),
         ("/csi.v1.Node/NodeGetInfo", "\x0a\x06node-1"),
-        ("/csi.v1.Node/NodeGetCapabilities", ""),
+        ("/csi.v1.Node/NodeGetCapabilities", "\x0a\x04\x0a\x02\x08\x02"),
     ] {
         let Reply { code, body, .. } = node.call(method, &()).await;
         assert_eq!((code, body), (0, larder_grpc::encode(expected.as_bytes())), "{method}");

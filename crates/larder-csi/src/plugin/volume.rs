@@ -20,7 +20,7 @@ const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 /// The audience that the CSIDriver object requests a token for.
 const AUDIENCE: &str = "larder";
 /// The prefixes of the attributes that Kubernetes adds.
-const RESERVED: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
+pub(super) const RESERVED: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
 
 /// A volume to publish.
 pub(super) struct Volume {
@@ -43,15 +43,21 @@ struct Token {
     token: String,
 }
 
-fn invalid(message: impl Into<String>) -> Status {
+pub(super) fn invalid(message: impl Into<String>) -> Status {
     Code::InvalidArgument.because(message)
+}
+
+/// Fails if a required field of a request is empty.
+pub(super) fn require(name: &str, value: &str) -> Result<(), Status> {
+    match value.is_empty() {
+        true => Err(invalid(format!("the {name} is missing"))),
+        false => Ok(()),
+    }
 }
 
 /// Checks the fields that identify a published volume, and returns its target.
 pub(super) fn parse_target(volume_id: &str, target: &str) -> Result<PathBuf, Status> {
-    if volume_id.is_empty() {
-        return Err(invalid("the volume id is missing"));
-    }
+    require("volume id", volume_id)?;
     let path = Path::new(target);
     let is_plain = path.components().all(|it| it != Component::ParentDir);
     match path.is_absolute() && is_plain && path.file_name().is_some() {
@@ -114,7 +120,7 @@ impl Volume {
     }
 }
 
-fn parse_path(path: &str) -> Result<Vec<String>, Status> {
+pub(super) fn parse_path(path: &str) -> Result<Vec<String>, Status> {
     let names: Vec<_> = path.split('/').filter(|it| !it.is_empty()).map(str::to_owned).collect();
     let is_plain = |name: &String| name != "." && name != ".." && !name.contains('\0');
     match path.starts_with('/') && !names.is_empty() && names.iter().all(is_plain) {
@@ -126,7 +132,10 @@ fn parse_path(path: &str) -> Result<Vec<String>, Status> {
     }
 }
 
-fn parse_options(capability: &VolumeCapability, readonly: bool) -> Result<BindOptions, Status> {
+pub(super) fn parse_options(
+    capability: &VolumeCapability,
+    readonly: bool,
+) -> Result<BindOptions, Status> {
     let Some(mount) = &capability.mount else {
         return Err(invalid("Larder has no block volumes; set the volumeMode to Filesystem"));
     };

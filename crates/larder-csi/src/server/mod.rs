@@ -2,8 +2,10 @@
 //! The server's side of CSI volumes: decides which key a pod gets, and provides that key's mount.
 
 mod key_mounts;
+mod provisioner;
 #[cfg(test)]
 mod tests;
+mod volume_records;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,6 +16,7 @@ use larder_core::{Error, ErrorKind, Path, Result, unblock};
 
 use key_mounts::mount_name;
 pub use key_mounts::{KeyMountParts, KeyMounts};
+pub use provisioner::Provisioner;
 
 /// Answers the CSI node plugin.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use std::{
 
 use axum::Router;
 use larder_client::{Caller, FrontEndKind, Principal};
-use larder_control::VolumeControl;
+use larder_control::{VolumeControl, VolumeProvisioner};
 use larder_core::{Error, Result};
 use tokio::net::{UnixListener, UnixStream};
 
@@ -99,6 +99,12 @@ impl ControlFrontEnd {
     #[must_use]
     pub fn with_volumes(self, volumes: Arc<dyn VolumeControl>) -> Self {
         Self { routes: self.routes.merge(volumes::router(volumes)), ..self }
+    }
+
+    /// Enables the routes that create and delete the volumes of claims.
+    #[must_use]
+    pub fn with_provisioner(self, provisioner: Arc<dyn VolumeProvisioner>) -> Self {
+        Self { routes: self.routes.merge(volumes::provisioner_router(provisioner)), ..self }
     }
 
     /// Returns the path of the socket.

@@ -57,6 +57,12 @@ impl Jobs {
         self.0.pins.set_rule(path, rule).await
     }
 
+    /// Returns the total size of a directory's files. A bounded number of requests finds it, so it
+    /// is an estimate if the files are many.
+    pub async fn directory_bytes(&self, caller: &Caller, path: &Path) -> Result<u64> {
+        Ok(Survey::of(&self.0.filesystem, caller, path).await?.bytes() as u64)
+    }
+
     /// Reports how much of a file or directory is cached, and what keeps it so.
     pub async fn dataset(
         &self,

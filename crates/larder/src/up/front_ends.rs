@@ -11,7 +11,7 @@ use larder_client::Filesystem;
 use larder_cluster::ClusterKey;
 use larder_control::FrontEndAddress;
 use larder_core::{Error, Result};
-use larder_csi::Volumes;
+use larder_csi::{Provisioner, Volumes};
 use larder_fuse::MountWatch;
 use larder_http::{ControlFrontEnd, HttpContext, PublicFrontEnd, Readiness};
 use larder_keeper::KeeperLink;
@@ -347,6 +347,8 @@ async fn control_front_end(
 ) -> Result<ControlFrontEnd> {
     let control = ControlFrontEnd::bind(&state.socket()).await?;
     let control = control.with_probe(precondition_probe::on_request(components));
+    let provisioner = Provisioner::new(Arc::clone(&components.filesystem), components.jobs.clone());
+    let control = control.with_provisioner(Arc::new(provisioner));
     Ok(control.with_mounts(Arc::new(MountCommands(Arc::clone(&components.mounts)))))
 }
 
