@@ -162,3 +162,16 @@ def test_the_checker_tells_right_histories_from_wrong_ones(rule, events):
     history = History(FRESHNESS_S)
     history.events = [Event(node, "GET", "quick/a", begin, end, **fields) for node, begin, end, fields in events]
     assert [reason[:len(rule or "")] for reason, _ in history.violations()] == ([rule] if rule else [])
+
+
+@pytest.mark.parametrize(("writes", "is_allowed"), [
+    ([(1, "rewrite", 1, 3), (1, "PUT", 3.1, 3.2)], True),
+    ([(1, "rewrite", 1, 3)], False),
+    ([(0, "rewrite", 1, 3), (1, "PUT", 3.1, 3.2)], False),
+    ([(1, "rewrite", 0, 1), (1, "PUT", 2.1, 2.2), (1, "PUT", 3.1, 3.2)], False),
+])
+def test_the_checker_allows_a_stale_read_only_of_an_unsaved_file_that_is_replaced(writes, is_allowed):
+    history = History(FRESHNESS_S)
+    history.events = [Event(node, name, "lake/a", begin, end, wrote=1 + at) for at, (node, name, begin, end) in enumerate(writes)]
+    history.events.append(Event(0, "read", "lake/a", 2, 4, error="ESTALE"))
+    assert [reason for reason, _ in history.violations()] == ([] if is_allowed else ["ESTALE"])

@@ -115,12 +115,21 @@ class History:
                 due = max(due, fault.end + CATCH_UP_S)
         return min(due, limit)
 
+    @staticmethod
+    def lost_unsaved_file(read, writes):
+        """Whether `read` may have opened another node's rewrite, which was then replaced or removed."""
+        def overlaps(write, begin):
+            return write.begin < read.end and begin < (write.end if write.error is None else write.begin + CATCH_UP_S)
+
+        rewrites = [it for it in writes if it.name == "rewrite" and it.node != read.node and overlaps(it, read.begin)]
+        return any(other is not it and overlaps(other, it.begin) for it in rewrites for other in writes)
+
     def is_excused(self, event, writes):
         """Whether the manual allows the error of `event`."""
         crashes = [it for it in self.faults if it.kind == "crash" and event.node in it.nodes]
         if event.error == "ESTALE" and event.name == "read":
-            # The bytes of an open file are in the memory of its node.
-            return any(event.begin < it.end and it.begin < event.end for it in crashes)
+            # The bytes of an open file are in the memory of its node, unless another node was still writing them.
+            return any(event.begin < it.end and it.begin < event.end for it in crashes) or self.lost_unsaved_file(event, writes)
         if event.error == "ESTALE" and event.name == "rewrite":
             # Its file was removed while it was open. A failed write has no end.
             return any(it.wrote == ABSENT and event.begin < it.end and it.begin < event.begin + CATCH_UP_S for it in writes)
