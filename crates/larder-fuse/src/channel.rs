@@ -5,15 +5,16 @@
 //! Eviction uses `FUSE_NOTIFY_PRUNE` (protocol 7.45). It takes no lock that a lookup holds, so any
 //! thread may send it.
 //!
-//! Older kernels are never asked to evict inodes, because they only have `FUSE_NOTIFY_INVAL_ENTRY`.
-//! That notification waits for the directory lock, whose holder may be waiting for a reply from
-//! this process. If this process is killed at that moment, it can hang. Expiring attributes takes
-//! no such lock and works on any kernel. Dropping pages can hang in the same way, so it is done
-//! only for a lock, when no well-behaved program is reading the file.
+//! Older kernels only have `FUSE_NOTIFY_INVAL_ENTRY`, so `name_helper` is used there. That
+//! notification waits for the directory lock, whose holder may be waiting for a reply from this
+//! process. If this process is killed at that moment, it can hang. Expiring attributes takes no
+//! such lock and works on any kernel. Dropping pages can hang in the same way, so it is done only
+//! for a lock, when no well-behaved program is reading the file.
 
 use std::{
     fs::File,
     io,
+    path::PathBuf,
     sync::{Arc, OnceLock},
 };
 
@@ -24,11 +25,15 @@ use rustix::io::Errno;
 use crate::{
     device::Device,
     kernel_version::{self, KernelVersion},
+    name_helper::NameHelper,
     passthrough::{Passthrough, passthrough_unavailable_reason},
 };
 
 /// The first kernel version that supports `FUSE_NOTIFY_PRUNE`.
 const KERNEL_MIN: KernelVersion = (6, 18);
+/// The first kernel version that looks a name up again before it creates a file, and that ignores
+/// the attributes in a reply which a notification has overtaken.
+const REVOCATION_MIN: KernelVersion = (5, 11);
 /// `enum fuse_notify_code` in the kernel's `linux/fuse.h`.
 const FUSE_NOTIFY_INVAL_INODE: u32 = 2;
 const FUSE_NOTIFY_STORE: u32 = 4;
@@ -44,25 +49,46 @@ pub fn kernel_can_prune() -> bool {
     kernel_version::is_at_least(KERNEL_MIN)
 }
 
+/// Returns whether the kernel's version lets a change take back a name that it has cached.
+pub fn kernel_can_revoke_names() -> bool {
+    kernel_version::is_at_least(REVOCATION_MIN)
+}
+
 /// The kernel's side of a FUSE mount.
 #[derive(Debug)]
 pub(crate) struct KernelChannel {
     device: Arc<Device>,
     supports_prune: bool,
+    helper: Option<NameHelper>,
+    /// Set if the kernel has the protocol of [`REVOCATION_MIN`], whatever its version.
+    revokes_names: OnceLock<()>,
     /// Why passthrough is disabled; unset while it is available.
     no_passthrough: OnceLock<&'static str>,
     warned: OnceLock<()>,
 }
 
 impl KernelChannel {
-    pub(crate) fn new(device: Arc<Device>, passthrough: Passthrough) -> Self {
+    pub(crate) fn new(
+        device: Arc<Device>,
+        passthrough: Passthrough,
+        helper: Option<NameHelper>,
+    ) -> Self {
         let obstacle = match passthrough {
             Passthrough::Auto => passthrough_unavailable_reason(),
             Passthrough::Off => Some("disabled in the settings"),
         };
-        let no_passthrough = obstacle.map_or_else(OnceLock::new, OnceLock::from);
-        let supports_prune = kernel_can_prune();
-        Self { device, supports_prune, no_passthrough, warned: OnceLock::new() }
+        Self {
+            device,
+            supports_prune: kernel_can_prune(),
+            helper,
+            revokes_names: OnceLock::new(),
+            no_passthrough: obstacle.map_or_else(OnceLock::new, OnceLock::from),
+            warned: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn enable_revocation(&self) {
+        let _ = self.revokes_names.set(());
     }
 
     /// Disables passthrough. The first reason is kept.
@@ -111,6 +137,22 @@ impl Kernel for KernelChannel {
         let mut body = [count.to_ne_bytes().as_slice(), &[0; 4 + 8]].concat();
         body.extend(numbers.iter().flat_map(|number| number.to_ne_bytes()));
         self.notify(FUSE_NOTIFY_PRUNE, &body);
+    }
+
+    fn prune_all(&self) {
+        if let Some(helper) = &self.helper {
+            helper.prune_all();
+        }
+    }
+
+    fn supports_revalidation(&self) -> bool {
+        self.helper.is_some() && self.revokes_names.get().is_some()
+    }
+
+    fn revalidate(&self, paths: Vec<PathBuf>) {
+        if let Some(helper) = &self.helper {
+            helper.revalidate(paths);
+        }
     }
 
     fn expire_attributes(&self, number: u64) -> bool {

@@ -12,7 +12,8 @@
 //! `server` has one function per FUSE operation, and passes each to `executor`, which runs it
 //! inline or on the runtime. Reads and writes go through `data`. `arguments`, `reply` and `errno`
 //! translate, and `buffer` pools the memory of replies. `channel` carries notifications and backing
-//! files to the kernel. `locks` translates file locks, and `state` is what all handlers share.
+//! files to the kernel, and `name_helper` stands in for a notification that older kernels lack.
+//! `locks` translates file locks, and `state` is what all handlers share.
 //!
 //! `mount_updater` switches from `ro` to `rw`, and `mount_watch` tells whether programs still reach
 //! the mount. `counters` and `timing` feed the metrics. `prefault` keeps a kill from failing the
@@ -37,6 +38,7 @@ mod mount_updater;
 mod mount_watch;
 mod mountinfo;
 mod mountpoint;
+mod name_helper;
 mod negotiate;
 mod passthrough;
 mod prefault;
@@ -53,7 +55,7 @@ pub use adoption::{MountDescriptors, resend_unavailable_reason};
 pub use bare::{
     BareMountpoint, detach_mount, is_placeholder, prepare_mountpoint, stray_directories,
 };
-pub use channel::kernel_can_prune;
+pub use channel::{kernel_can_prune, kernel_can_revoke_names};
 pub use hung_tasks::uninterruptible_wait_max;
 pub use larder_vfs::{WriteBackPolicy, reserve_read_search_for_proc, waiting_reads_max};
 pub use mount::{DRAIN_WAIT_WITHOUT_RESEND_MAX, FuseFrontEnd, READ_AHEAD_KB};
@@ -63,6 +65,7 @@ pub use mountinfo::{MountLine, mount_table, parse_mount_table};
 pub use mountpoint::{
     MARK, absolute as resolve_mountpoint, is_mounted, mark, mount_device, mount_source,
 };
+pub use name_helper::{drop_names, may_prune_all};
 pub use passthrough::{Passthrough, passthrough_unavailable_reason};
 pub use process_access::{may_trace_other_users, process_access_warning};
-pub use settings::{Settings, View};
+pub use settings::{NameHelperCommand, Settings, View};

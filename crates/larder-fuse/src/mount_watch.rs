@@ -9,6 +9,7 @@ use std::{
 };
 
 use larder_core::Clock;
+use larder_vfs::Kernel;
 
 use crate::{
     channel::KernelChannel,
@@ -64,6 +65,11 @@ impl MountWatch {
     /// Returns why the mount has no passthrough, or `None` if it has.
     pub fn passthrough_disabled_reason(&self) -> Option<&'static str> {
         self.channel.upgrade()?.passthrough_disabled_reason()
+    }
+
+    /// Returns whether a change can take back a name that the kernel has cached.
+    pub fn can_revoke_names(&self) -> bool {
+        self.channel.upgrade().is_some_and(|it| it.supports_prune() || it.supports_revalidation())
     }
 
     /// Returns the file in sysfs that holds the size of the kernel's read-ahead, in KiB.

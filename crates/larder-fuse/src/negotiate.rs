@@ -64,6 +64,10 @@ pub(crate) fn configure(
             tracing::debug!(?missing, "kernel does not support a FUSE capability");
         }
     }
+    // That capability came with Linux 5.11. It also tells of a vendor's backport.
+    if config.capabilities().contains(InitFlags::FUSE_HANDLE_KILLPRIV_V2) {
+        channel.enable_revocation();
+    }
     if !channel.supports_passthrough() {
         return Ok(());
     }

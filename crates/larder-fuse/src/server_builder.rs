@@ -17,6 +17,7 @@ use crate::{
     device::{Device, MountOptions},
     executor::Executor,
     mountpoint::MountLine,
+    name_helper::NameHelper,
     negotiate,
     state::FuseServer,
 };
@@ -50,7 +51,9 @@ impl ServerBuilder<'_> {
         adopted: Option<&MountRecord>,
     ) -> Result<FuseServer> {
         let Self { settings, filesystem, runtime } = self;
-        let channel = Arc::new(KernelChannel::new(Arc::clone(device), settings.passthrough));
+        let helper = settings.name_helper.map(|it| NameHelper::new(it, &line.point));
+        let channel =
+            Arc::new(KernelChannel::new(Arc::clone(device), settings.passthrough, helper));
         let is_shared = adopted
             .map_or(settings.locks.is_connected(), |it| negotiate::has_sharing(&it.init_reply));
         let mut required = if is_shared { negotiate::SHARING } else { InitFlags::empty() };

@@ -56,7 +56,14 @@ pub struct Settings {
     /// Selects the files whose close does not wait for the store.
     #[serde(skip)]
     pub write_back: Option<Arc<dyn WriteBackPolicy>>,
+    /// Without it, a kernel before Linux 6.18 caches no writable name, and keeps all inodes.
+    #[serde(skip)]
+    pub name_helper: Option<NameHelperCommand>,
 }
+
+/// The subcommand of this program that passes its argument and its input to [`crate::drop_names`].
+#[derive(Debug, Clone, Copy)]
+pub struct NameHelperCommand(pub &'static str);
 
 /// The options that mount(8) has for any file system, and that are fixed while it is mounted.
 #[derive(Debug, Clone, Default)]
@@ -100,6 +107,7 @@ impl Default for Settings {
             is_id_mappable: false,
             locks: Arc::default(),
             write_back: None,
+            name_helper: None,
         }
     }
 }

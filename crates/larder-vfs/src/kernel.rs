@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the file system asks of the kernel.
 
-use std::{fmt::Debug, fs::File};
+use std::{fmt::Debug, fs::File, path::PathBuf};
 
 use crate::process::ProcessTask;
 
@@ -12,6 +12,16 @@ pub trait Kernel: Debug + Send + Sync {
 
     /// Asks the kernel to evict these inodes. It keeps those in use and soon forgets the others.
     fn prune(&self, inodes: &[u64]);
+
+    /// Has the kernel evict all inodes that are not in use, soon and if Larder has the right.
+    /// It stands in for [`Kernel::prune`] where that has no effect.
+    fn prune_all(&self) {}
+
+    /// Returns whether [`Kernel::revalidate`] has any effect.
+    fn supports_revalidation(&self) -> bool;
+
+    /// Has the kernel ask for the attributes of these paths below the mount point, soon.
+    fn revalidate(&self, paths: Vec<PathBuf>);
 
     /// Invalidates the cached attributes of an inode, also those in a reply that is on its way.
     /// Returns whether the kernel knows the inode.

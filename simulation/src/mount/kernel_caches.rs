@@ -6,6 +6,7 @@ use std::{
     ffi::OsString,
     fs::File,
     mem::take,
+    path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -19,8 +20,10 @@ use crate::step::Call;
 /// What a kernel can do. The default keeps only pages.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct KernelFeatures {
-    /// Whether names and attributes are cached, and inodes can be pruned.
+    /// Whether names and attributes are cached.
     pub(crate) caches_names: bool,
+    /// Whether inodes can be pruned. If not, no revalidation ever comes in time.
+    pub(crate) can_prune: bool,
     pub(crate) has_passthrough: bool,
 }
 
@@ -162,10 +165,19 @@ impl KernelCaches {
 
 impl Kernel for KernelCaches {
     fn supports_prune(&self) -> bool {
+        self.features.can_prune
+    }
+
+    fn supports_revalidation(&self) -> bool {
         self.features.caches_names
     }
 
+    fn revalidate(&self, _paths: Vec<PathBuf>) {}
+
     fn prune(&self, inodes: &[u64]) {
+        if !self.features.can_prune {
+            return;
+        }
         let State { names, open, .. } = &mut *self.lock();
         names.retain(|_, cached| open.contains(&cached.value) || !inodes.contains(&cached.value));
     }

@@ -20,7 +20,7 @@ const SETTINGS: Settings = Settings {
     freshness: Freshness::MaxAge(Duration::from_secs(60)),
     has_digests: true,
     enforces_conditions: true,
-    kernel: KernelFeatures { caches_names: false, has_passthrough: false },
+    kernel: KernelFeatures { caches_names: false, can_prune: false, has_passthrough: false },
     has_write_back: false,
 };
 

@@ -5,6 +5,7 @@ import os
 import socket
 import urllib.parse
 
+import pytest
 from support.harness import FULL, until
 
 CONNECTIONS = 1000
@@ -76,3 +77,27 @@ def test_repeated_jobs_leave_no_memory_behind(larder_on, minio, tmp_path):
         larder.cli("sync", "/dir-from", "/dir-to", "--min-size", "1")
     # The listings of all runs together have 30 MiB of names.
     until(lambda: resident_memory(larder.process.pid, "RssAnon") - before < 16 << 20)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="before Linux 6.18, only root can make the kernel drop inodes")
+def test_an_old_kernel_forgets_inodes_beyond_the_limit(make_larder, tmp_path):
+    """An inode takes its pages along, so a read shows whether the kernel has kept it."""
+    (store := tmp_path / "store").mkdir()
+    for number in range(20_000):
+        (store / str(number)).write_bytes(bytes(300_000 if number < 2 else 0))
+    larder = make_larder({"data": f"file://{store}"}, config='memory_budget = "16MiB"\n', fuse=tmp_path / "mnt",
+                         prefix=["setarch", "--uname-2.6"])
+    larder.start()
+    data = larder.fuse / "data"
+
+    def is_in_kernel(name):
+        before = larder.metric("larder_face_requests_total", face="fuse", operation="read")
+        assert (data / name).read_bytes() == bytes(300_000)
+        return larder.metric("larder_face_requests_total", face="fuse", operation="read") == before
+
+    with open(data / "0", "rb"):
+        until(lambda: is_in_kernel("0") and is_in_kernel("1"))
+        for number in range(2, 20_000):
+            (data / str(number)).stat()
+        until(lambda: not is_in_kernel("1"))
+        assert is_in_kernel("0"), "an open file stays"

@@ -2,6 +2,8 @@
 """The kernel keeps the names of a writable mount until any node changes them."""
 
 import contextlib
+import errno
+import functools
 import os
 import subprocess
 import time
@@ -11,12 +13,13 @@ import pytest
 from support.harness import KERNEL, until
 from support.table_site import Site
 
-pytestmark = pytest.mark.skipif(KERNEL < (6, 18) or os.geteuid() != 0, reason="needs Linux 6.18 and root")
+pytestmark = pytest.mark.skipif(KERNEL < (5, 11) or os.geteuid() != 0, reason="needs Linux 5.11 and root")
+OLD_KERNEL = ["setarch", "--uname-2.6"]
 
 
-@pytest.fixture
-def site(minio, larder_on, tmp_path):
-    made = Site(minio, larder_on, tmp_path)
+@pytest.fixture(params=[[], OLD_KERNEL], ids=["this kernel", "an old kernel"])
+def site(request, minio, larder_on, tmp_path):
+    made = Site(minio, functools.partial(larder_on, prefix=request.param), tmp_path)
     yield made
     made.proxy.stop()
 
@@ -84,6 +87,23 @@ def test_a_cached_name_shows_each_change_at_once_as_on_a_local_disk(site, tmp_pa
             path.with_name("absent").exists()
             assert holder is None or os.fstat(held).st_size == (12 if change is append else 3)
             assert outcome(look, path) == outcome(look, local / name), name
+
+
+def test_calls_that_ask_for_no_attributes_soon_see_a_change_too(site):
+    for name in ["directory", "link", "renamed", "removed"]:
+        site.put(name, b"old")
+    reader, writer = site.cluster()
+    here, there = reader.fuse / "lake", writer.fuse / "lake"
+    cache_names(reader, list(here.iterdir()))
+    (there / "renamed").rename(there / "elsewhere")
+    for name in ["directory", "link", "removed"]:
+        (there / name).unlink()
+    for name in ["directory", "renamed"]:
+        (there / name / "child").mkdir(parents=True)
+    (there / "link").symlink_to("directory")
+    until(lambda: outcome(lambda it: os.close(os.open(it, os.O_PATH)), here / "removed") == errno.ENOENT, 10)
+    until(lambda: outcome(os.readlink, here / "link") == "directory", 10)
+    until(lambda: (here / "directory/child").is_dir() and (here / "renamed/child").is_dir(), 10)
 
 
 def test_a_change_over_s3_or_during_a_restart_shows(site):

@@ -11,7 +11,7 @@ from support.units import service, with_rights_of
 
 UNIT = service("larder-mount")
 USER, SERVICE_USER = 1000, 4320
-OLD_KERNEL = {"passthrough", "name cache", "inode limit", "crash recovery"}
+OLD_KERNEL = {"passthrough", "crash recovery"}
 AS_THE_UNIT = " ".join(with_rights_of(UNIT, SERVICE_USER))
 AFTER_THE_UNIT = UNIT["ExecStartPost"].lstrip("-+").replace("$$", "\\$")
 

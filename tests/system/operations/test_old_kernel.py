@@ -55,6 +55,26 @@ for round in 1 2; do
 done
 cat /var/lib/larder-mounts/*/output.log
 """
+# A second server is the object store. Changes arrive over S3, as they would from another node.
+CACHED_NAMES = """
+cd /tmp; mkdir store mnt; for name in file gone directory; do echo old >store/$name; done; echo newer >newer
+seq 200000 >store/large
+larder --state /tmp/origin up --detach --mount bucket=file:///tmp/store --writable bucket --cache /tmp/a:64MiB \\
+    --s3 127.0.0.1:9000 --http 127.0.0.1:9001
+export LARDER_STATE=/tmp/state AWS_SHARED_CREDENTIALS_FILE=/tmp/origin/credentials AWS_REGION=us-east-1
+larder up --detach --mount lake=s3://bucket --endpoint http://127.0.0.1:9000 --writable lake --fuse /tmp/mnt \\
+    --cache /tmp/b:64MiB
+count() { wget -qO- http://127.0.0.1:9711/metrics | awk '/^larder_face_requests_total.*"'$1'"/ {n += $NF} END {print n + 0}'; }
+cd mnt/lake || exit; cat file gone directory; sleep 2; stat file gone directory >/dev/null
+before=$(count lookup); stat $(yes file gone directory | head -n 50) >/dev/null
+[ $(($(count lookup) - before)) -lt 10 ] && echo "names are cached"
+larder cp file:///tmp/newer /lake/file; echo "the file has $(stat -c %s file) bytes: $(cat file)"
+larder rm /lake/gone; [ -e gone ] || echo "the removal shows"
+larder rm /lake/directory; larder cp file:///tmp/newer /lake/directory/child; sleep 10; echo "the child is $(cat directory/child)"
+md5sum large; before=$(count read); md5sum large; [ $(count read) = $before ] && echo "the pages are kept"
+echo -ne '\\0' | larder drop-names /tmp/mnt; md5sum large; [ $(count read) != $before ] && echo "the inode was dropped"
+echo written >new; echo "the mount is still $(cat /tmp/store/new)"
+"""
 ON_LINUX_6_1 = pytest.mark.skipif(not (ROOT / ".tools/old-kernel/boot").exists(), reason="Linux 6.1 is not installed")
 
 
@@ -82,6 +102,16 @@ def test_on_linux_6_1_restarts_keep_the_mount_and_a_crash_hangs_nobody(tmp_path)
     output = output_on_linux_6_1(tmp_path, SCRIPT)
     for line in ["6.1.0", "no crash recovery", "worker a saw no error", "worker b saw no error", "adopted 5 times",
                  "the reader got an error", "mounted afresh"]:
+        assert line in output, output
+
+
+@FULL
+@ON_LINUX_6_1
+@pytest.mark.timeout(1000)
+def test_linux_6_1_caches_names_and_shows_each_change(tmp_path):
+    output = output_on_linux_6_1(tmp_path, CACHED_NAMES)
+    for line in ["names are cached", "the file has 6 bytes: newer", "the removal shows", "the child is newer", "the pages are kept",
+                 "the inode was dropped", "the mount is still written"]:
         assert line in output, output
 
 

@@ -27,9 +27,7 @@ impl KernelCaches {
             self.former_number(inode).filter(|it| self.names.inodes.remember_as(*it, inode));
         let number = former.unwrap_or_else(|| self.names.inodes.remember(inode));
         self.index_name(number, inode);
-        if let Some(candidates) = self.names.inodes.prune_candidates() {
-            self.kernel.prune(&candidates);
-        }
+        self.limit_inodes();
         match inode {
             // Prefer the inode already in the table. An inode built from a listing has less
             // metadata and would show a different modification time.

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::{
     index::NameIndex,
     leases::NameLeases,
+    revalidation::RevokedName,
     system_call::{SystemCall, TraceableThreads},
 };
 use crate::{
@@ -35,6 +36,8 @@ pub(crate) struct KernelCaches {
     pub(super) handles: Arc<Handles>,
     pub(crate) kernel: Arc<dyn Kernel>,
     pub(super) name_leases: Mutex<NameLeases>,
+    /// The names that wait for their revalidation.
+    pub(super) revoked_names: Mutex<Vec<RevokedName>>,
     pub(super) name_index: Mutex<NameIndex>,
     /// The truncations that short reads wait for.
     pub(super) truncating: watch::Sender<Vec<Truncation>>,
@@ -55,6 +58,7 @@ impl KernelCaches {
             handles,
             kernel,
             name_leases: Mutex::default(),
+            revoked_names: Mutex::default(),
             name_index: Mutex::default(),
             truncating: watch::Sender::default(),
             following: InFlightCounter::default(),
@@ -65,6 +69,18 @@ impl KernelCaches {
     /// Asks the kernel to evict these inodes, unless they are in use.
     pub(crate) fn prune(&self, numbers: &[u64]) {
         numbers.chunks(PRUNE_BATCH).for_each(|batch| self.kernel.prune(batch));
+    }
+
+    /// Has the kernel forget inodes if there are too many. Call this once for each lookup.
+    pub(super) fn limit_inodes(&self) {
+        let inodes = &self.names.inodes;
+        if !self.kernel.supports_prune() {
+            if inodes.is_due_for_emptying() {
+                self.kernel.prune_all();
+            }
+        } else if let Some(candidates) = inodes.prune_candidates() {
+            self.kernel.prune(&candidates);
+        }
     }
 
     /// Returns whether Larder can see in /proc what the caller of a lookup or an open does.

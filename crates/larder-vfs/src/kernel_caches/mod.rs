@@ -14,6 +14,7 @@ mod caches;
 mod index;
 mod leases;
 mod names;
+mod revalidation;
 mod system_call;
 mod truncations;
 

@@ -7,7 +7,8 @@
 //! notifications that take no lock, before it is acknowledged:
 //!
 //! 1. The inode's attributes expire, so every call that reaches it asks for them.
-//! 2. The inode is pruned, which drops its name unless a program is using it.
+//! 2. The inode is pruned, which drops its name unless a program is using it. Before Linux 6.18,
+//!    `revalidation` takes the place of this step.
 //!
 //! A call that still reaches the inode through its name gets `ESTALE`, and the kernel repeats it
 //! with a new lookup. A call through a descriptor must succeed, and the request does not tell the
@@ -110,7 +111,11 @@ impl KernelCaches {
         leases.unconfirmed.extend(revoked.iter().filter(|it| !self.kernel.expire_attributes(**it)));
         let is_confirmed = leases.unconfirmed.len() == before;
         drop(leases);
-        self.prune(&revoked);
+        if self.kernel.supports_prune() {
+            self.prune(&revoked);
+        } else {
+            self.revalidate_names(&revoked, path);
+        }
         if !is_confirmed && let Some(confirmation) = self.confirmation() {
             TaskKind::Notification.spawn_on(&self.context.runtime, confirmation);
         }
@@ -133,7 +138,7 @@ impl KernelCaches {
     /// Only a kernel that checks permissions asks for attributes in every call. In a directory or
     /// on HDFS, a file can change through another name.
     fn may_lease(&self, path: &Path) -> bool {
-        self.kernel.supports_prune()
+        (self.kernel.supports_prune() || self.kernel.supports_revalidation())
             && !self.context.callers.ignores_modes()
             && self.namespace.is_object_store(path)
     }

@@ -81,8 +81,8 @@ impl Names {
         namespace: &Arc<Namespace>,
         coordinator: &Arc<dyn Coordinator>,
     ) -> Result<Arc<Self>> {
-        let VfsParts { filesystem, journal, kernel, .. } = parts;
-        let inodes = InodeTable::new(filesystem.budget(), journal.clone(), kernel.supports_prune());
+        let VfsParts { filesystem, journal, .. } = parts;
+        let inodes = InodeTable::new(filesystem.budget(), journal.clone());
         let root = parts.root.clone().map(directory::root).map_or(Inode::Root, Inode::Directory);
         let defaults = AttributeDefaults {
             mounted: parts.mounted.unwrap_or_else(|| context.now()),

@@ -8,8 +8,9 @@ use std::{
 
 use larder_control::{Check, FuseFeature, Verdict};
 use larder_fuse::{
-    MountWatch, Passthrough, READ_AHEAD_KB, kernel_can_prune, may_trace_other_users,
-    passthrough_unavailable_reason, resend_unavailable_reason,
+    MountWatch, Passthrough, READ_AHEAD_KB, kernel_can_prune, kernel_can_revoke_names,
+    may_prune_all, may_trace_other_users, passthrough_unavailable_reason,
+    resend_unavailable_reason,
 };
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
@@ -20,7 +21,7 @@ use crate::{
 
 /// File systems that lie on top of others. The kernel passes no reads through to them.
 const STACKED: [&str; 2] = ["overlay", "ecryptfs"];
-const NO_PRUNE: &str = "this requires Linux 6.18 or later";
+const NO_PRUNE: &str = "this requires Linux 6.18 or later, or CAP_SYS_ADMIN";
 const NO_TRACING: &str =
     "for other users' programs, this requires CAP_SYS_PTRACE and CAP_DAC_READ_SEARCH";
 
@@ -64,7 +65,7 @@ impl Deployment<'_> {
             feature(
                 "inode limit",
                 "a walk of millions of files stays within the memory budget",
-                (!kernel_can_prune()).then(|| NO_PRUNE.to_owned()),
+                (!kernel_can_prune() && !may_prune_all()).then(|| NO_PRUNE.to_owned()),
             ),
             feature(
                 "crash recovery",
@@ -107,8 +108,8 @@ impl Deployment<'_> {
     }
 
     fn why_no_name_cache(&self) -> Option<String> {
-        if !kernel_can_prune() {
-            return Some(NO_PRUNE.to_owned());
+        if !self.mount.map_or_else(kernel_can_revoke_names, MountWatch::can_revoke_names) {
+            return Some("this requires Linux 5.11 or later".to_owned());
         }
         if self.config.fuse.users.iter().flatten().next().is_some() {
             return Some("this does not work with fuse.users".to_owned());

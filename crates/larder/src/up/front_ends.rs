@@ -406,6 +406,7 @@ fn fuse_settings(
         starts_read_only,
         locks: Arc::clone(&components.locks),
         write_back: Some(write_back),
+        name_helper: Some(larder_fuse::NameHelperCommand("drop-names")),
         ..Default::default()
     }
 }

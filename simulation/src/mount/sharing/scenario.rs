@@ -111,8 +111,10 @@ struct Phrases<'a> {
 impl Scenario {
     pub(crate) fn draw(seed: u64) -> Self {
         let random = &Random::seeded(seed);
+        let generation = random.below(3);
         let kernel = KernelFeatures {
-            caches_names: random.below(3) > 0,
+            caches_names: generation > 0,
+            can_prune: generation > 1,
             has_passthrough: random.below(3) == 0,
         };
         let has_digests = random.below(4) > 0;

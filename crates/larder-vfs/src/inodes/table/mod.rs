@@ -11,15 +11,13 @@
 //! inode's hash, so the table keeps an alias from the hash to the number for as long as the kernel
 //! references it. An inode whose own number is taken by a rebound one gets an alias too.
 //!
-//! The kernel forgets inodes only under its own memory pressure, regardless of this process's
-//! memory. So when the table exceeds its size limit, it asks the kernel to prune old inodes, some
-//! shards at a time. Recent ones stay, because `find` lists 100,000 names before it uses them.
-//!
 //! Every entry is in the mount journal, with its lookup count, because the kernel may name any
 //! inode in a request to the next process. A crash can leave a count too high, but never too low.
 //!
 //! Locking: each shard has a mutex, which is held only for a single lookup or update and never
 //! while waiting. The lock on the aliases is always taken last.
+
+mod pruning;
 
 use std::{
     collections::HashMap,
@@ -38,13 +36,10 @@ use larder_staging::{
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::inode::{Inode, ROOT, RestoredDrafts};
+use pruning::PruneCursor;
 
 /// Number of shards. Large enough that one is scanned quickly.
 const SHARDS: usize = 1024;
-
-/// The inodes that are pruned at once. The kernel discards the attributes in a reply if it has
-/// evicted any inode since the request, so a walk needs prunes to be rare.
-const PRUNE_BATCH: usize = 4_096;
 
 /// Memory per inode, including its table entry and journal record, with 50-character paths.
 const INODE_BYTES: u64 = 600;
@@ -155,22 +150,10 @@ journal_field!(
 );
 journal_field!(struct InodeState { changed, saved, is_copied, link });
 
-/// Tracks which shard to prune next, and when.
-#[derive(Debug, Default)]
-struct PruneCursor {
-    shard: usize,
-    /// Lookups left until the next prune. Prunes are spaced so that at most 32 inodes are examined
-    /// per lookup on average, even if few can be freed.
-    allowance: usize,
-}
-
 impl InodeTable {
-    /// Creates a table whose size limit derives from `budget`, if the kernel supports pruning. No
-    /// memory is reserved from the budget.
-    pub(crate) fn new(budget: &MemoryBudget, journal: MountJournal, can_prune: bool) -> Self {
-        let count_max = budget.total() / BUDGET_DIVISOR / INODE_BYTES;
-        let count_max = if can_prune { count_max } else { u64::MAX };
-        Self { journal, ..Self::with_limit(count_max) }
+    /// Creates a table whose size limit derives from `budget`. No memory is reserved from it.
+    pub(crate) fn new(budget: &MemoryBudget, journal: MountJournal) -> Self {
+        Self { journal, ..Self::with_limit(budget.total() / BUDGET_DIVISOR / INODE_BYTES) }
     }
 
     /// Makes `root` the inode at the mount point.
@@ -459,34 +442,6 @@ impl InodeTable {
             self.count.fetch_sub(1, Ordering::Relaxed);
             self.remove_alias(hash, number);
         }
-    }
-
-    /// Returns the inode numbers to prune now, if the table is over its limit. Call this once per
-    /// recorded lookup.
-    pub(crate) fn prune_candidates(&self) -> Option<Vec<u64>> {
-        if self.count.load(Ordering::Relaxed) <= self.count_max {
-            return None;
-        }
-        // If the lock is taken, another thread is already selecting candidates, so skip pruning.
-        let mut cursor = self.prune_cursor.try_lock()?;
-        if let Some(left) = cursor.allowance.checked_sub(1) {
-            cursor.allowance = left;
-            return None;
-        }
-        let (now, age_min) = (self.insertions.load(Ordering::Relaxed), self.count_max / 16 * 15);
-        let (mut numbers, mut examined) = (Vec::new(), 0);
-        for _ in 0..SHARDS {
-            let shard = self.shards[cursor.shard].lock();
-            let old =
-                shard.iter().filter(|(_, it)| now.wrapping_sub(it.inserted) as usize >= age_min);
-            numbers.extend(old.map(|(number, _)| *number));
-            examined += shard.len();
-            *cursor = PruneCursor { shard: (cursor.shard + 1) % SHARDS, allowance: examined / 32 };
-            if numbers.len() >= PRUNE_BATCH {
-                break;
-            }
-        }
-        Some(numbers)
     }
 
     fn shard(&self, number: u64) -> MutexGuard<'_, HashMap<u64, InodeEntry>> {

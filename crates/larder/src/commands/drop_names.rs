@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `larder drop-names`: the server's helper on kernels before Linux 6.18.
+
+use std::{io, path::Path};
+
+use crate::{
+    exit::{CliError, CliResult},
+    machine::OpenDescriptors,
+};
+
+pub(super) fn run(mountpoint: &Path) -> CliResult {
+    // A server that has restarted may have passed on the FUSE device.
+    OpenDescriptors::list().close_inherited();
+    larder_fuse::drop_names(mountpoint, io::stdin().lock()).map_err(|error| {
+        CliError::failed(format!("cannot drop the names of {}: {error}", mountpoint.display()))
+    })
+}
