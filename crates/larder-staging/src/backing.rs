@@ -4,21 +4,30 @@
 //! Such a file comes from the cache, by a hard link. Writes through a shared mapping reach it
 //! without a request, so each save compares its digest with that of the last save. The digest is
 //! an extended attribute of the file, where the next process finds it too.
+//!
+//! If the cache is on another file system, the hard link stays there, and the staging directory has
+//! a symbolic link to it. The cache stays disposable: such a draft is never queued, so its `close`
+//! succeeds only once the store has it, and it is copied if it is kept aside.
 
 use std::{
-    fs::File,
-    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    fs::{self, File},
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::fs::{MetadataExt, symlink},
+    },
+    path::Path as LocalPath,
     sync::{Arc, atomic::Ordering},
 };
 
 use larder_core::{Result, unblock};
-use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags, fgetxattr, fsetxattr, linkat, statx};
+use rustix::fs::{AtFlags, CWD, XattrFlags, fgetxattr, fsetxattr, linkat};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     DataSource, Draft, StagedFile, Staging,
     change_set::{ChangeShape, EditKind},
-    staging::{CHUNK, failed},
+    staging::{CHUNK, failed, remove},
 };
 
 const DIGEST: &str = "user.larder.digest";
@@ -27,17 +36,8 @@ type Digest = [u8; 16];
 
 impl Staging {
     /// Returns the staging directory.
-    pub fn directory(&self) -> &std::path::Path {
+    pub fn directory(&self) -> &LocalPath {
         &self.directory
-    }
-
-    /// Returns whether `file` is on the same mounted file system, so that it can be linked.
-    pub fn can_link(&self, file: &File) -> bool {
-        let own = statx(CWD, &self.directory, AtFlags::empty(), StatxFlags::MNT_ID);
-        let other = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
-        // The subvolumes of one btrfs mount differ in their device.
-        let [own, other] = [own, other].map(|it| it.map(|it| (it.stx_mnt_id, it.stx_dev_minor)));
-        own.is_ok() && own == other
     }
 
     /// Links a backing file into the staging directory, until it is dropped or given to
@@ -48,10 +48,27 @@ impl Staging {
         let writable = File::options().read(true).write(true).open(&source);
         let mut staged = StagedFile::new(writable.map_err(|it| failed(&path, it))?, path);
         staged.is_temporary = true;
-        let linked = linkat(CWD, &source, CWD, &staged.path, AtFlags::SYMLINK_FOLLOW);
-        linked.map_err(|errno| staged.failed(errno.into()))?;
+        staged.link_to(source.as_ref()).map_err(|error| staged.failed(error))?;
         staged.record_digest(staged.digest()?).map(|()| staged)
     }
+}
+
+/// Removes the data file at `path`, also from the cache's disk if it is there.
+pub(crate) fn remove_data(path: &LocalPath) {
+    if let Ok(in_cache) = fs::read_link(path) {
+        remove(&in_cache);
+    }
+    remove(path);
+}
+
+/// Moves the data file at `path` to another place on the staging disk.
+pub(crate) fn move_data(path: &LocalPath, to: &LocalPath) -> io::Result<()> {
+    if !path.is_symlink() {
+        return fs::rename(path, to);
+    }
+    fs::copy(path, to)?;
+    remove_data(path);
+    Ok(())
 }
 
 impl Draft {
@@ -117,6 +134,19 @@ impl Draft {
 }
 
 impl StagedFile {
+    /// Makes the file's path lead to the open file that `source` names in /proc.
+    fn link_to(&self, source: &LocalPath) -> io::Result<()> {
+        let link = |path: &LocalPath| linkat(CWD, source, CWD, path, AtFlags::SYMLINK_FOLLOW);
+        match link(&self.path) {
+            Err(rustix::io::Errno::XDEV) => {}
+            linked => return Ok(linked?),
+        }
+        let in_cache = fs::read_link(source)?.with_file_name(format!("staged-{}", self.name()));
+        // In this order, a crash leaves nothing in the cache that the next process cannot find.
+        symlink(&in_cache, &self.path)?;
+        Ok(link(&in_cache)?)
+    }
+
     /// Returns whether the kernel may read and write the file without a request.
     pub(crate) fn is_backing(&self) -> bool {
         self.recorded_digest().is_some()

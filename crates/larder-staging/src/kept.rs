@@ -17,6 +17,7 @@ use larder_core::{Path, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    backing::move_data,
     staging::{StagedFile, Staging, remove},
     write_back::LOSS,
 };
@@ -88,7 +89,7 @@ impl StagedFile {
         let local_path = number.join("unknown");
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&number);
         let reason = "a written file was not uploaded: the record of its path is unreadable";
-        match made.and_then(|()| fs::rename(&self.path, &local_path)) {
+        match made.and_then(|()| move_data(&self.path, &local_path)) {
             Ok(()) => {
                 self.remove_record();
                 tracing::error!(kept = %local_path.display(), "{reason}");
@@ -109,7 +110,7 @@ impl StagedFile {
         let moved = noted.and_then(|()| match self.has_dropped_parts() {
             // Its data is gone, so an empty file reports the loss.
             true => fs::write(&local_path, []),
-            false => fs::rename(&self.path, &local_path),
+            false => move_data(&self.path, &local_path),
         });
         moved.map_err(|error| self.failed(error))?;
         self.remove_record();

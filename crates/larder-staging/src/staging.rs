@@ -39,6 +39,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime;
 
 use crate::{
+    backing::remove_data,
     lineage::EditLog,
     mount_journal::MountJournal,
     unchanged::UnchangedBytes,
@@ -249,7 +250,7 @@ impl Staging {
                     continue;
                 }
                 // The data was kept aside, but the process died before removing the record.
-                Some(RECORD) if !path.with_extension("").exists() => {
+                Some(RECORD) if path.with_extension("").symlink_metadata().is_err() => {
                     remove(&path);
                     continue;
                 }
@@ -259,6 +260,12 @@ impl Staging {
             let file = OpenOptions::new().read(true).write(true).open(&path);
             match (file, record) {
                 (Ok(file), Some(record)) => recovered.push((StagedFile::new(file, path), record)),
+                (Err(error), record) if path.is_symlink() => {
+                    let file = record.map(|it| it.path.to_string());
+                    tracing::error!(file, %error, "an unsaved edit was lost with its cache disk");
+                    remove(&record_of(&path));
+                    remove_data(&path);
+                }
                 (Err(error), _) => return Err(failed(&path, error)),
                 (Ok(file), None) => {
                     let staged = StagedFile::new(file, path);
@@ -386,7 +393,7 @@ impl StagedFile {
     pub(crate) fn remove(&self) {
         // Remove the record first, so that it never refers to missing data.
         self.remove_record();
-        remove(&self.path);
+        remove_data(&self.path);
     }
 
     pub(crate) fn failed(&self, error: io::Error) -> Error {
@@ -397,7 +404,7 @@ impl StagedFile {
 impl Drop for StagedFile {
     fn drop(&mut self) {
         if self.is_temporary {
-            remove(&self.path);
+            remove_data(&self.path);
             remove(&label_of(&self.path));
         }
     }

@@ -14,6 +14,7 @@ import pytest
 from support.harness import contents, until
 from support.servers import Lake
 
+ON_ANY_DISK = pytest.mark.parametrize("node", ["one disk", "own cache disk"], indirect=True)
 OLD = random.Random(1).randbytes(1 << 20)
 
 
@@ -23,11 +24,17 @@ def lake(minio, larder_on):
 
 
 @pytest.fixture
-def node(lake, tmp_path):
+def node(request, lake, tmp_path):
     """Has the file `f` under two mounts, of which `twin` is read-only."""
     node = lake.start(f'[[mount]]\nname = "twin"\nuri = "s3://{lake.bucket}"\n', fuse=tmp_path / "mnt")
     if 'passthrough="on"' not in node.log.read_text():
         pytest.skip("needs passthrough")
+    if getattr(request, "param", None) == "own cache disk":
+        # No hard link crosses a bind mount.
+        node.stop()
+        subprocess.run(["mount", "--bind", node.cache, node.cache], check=True)
+        request.addfinalizer(lambda: subprocess.run(["umount", "--lazy", node.cache], check=True))
+        node.start()
     node.s3.put_object(Bucket="lake", Key="f", Body=OLD)
     return node
 
@@ -68,6 +75,7 @@ def whole(file):
     return os.pread(file.fileno(), 2 * len(OLD), 0)
 
 
+@ON_ANY_DISK
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_direct_reader_sees_each_write_and_other_clients_only_the_close(node, lake, restarts):
     def restart():
@@ -86,7 +94,23 @@ def test_a_direct_reader_sees_each_write_and_other_clients_only_the_close(node, 
         path.write_bytes(b"short")
         assert whole(reader) == b"short"
     until(lambda: not [it for it in (node.state / "staging").iterdir() if it.is_file()])
-    assert path.read_bytes() == lake.stored()["f"] == b"short"
+    assert path.read_bytes() == lake.stored()["f"] == b"short" and not list(node.cache.glob("pages/*/staged-*"))
+
+
+@pytest.mark.parametrize("node", ["own cache disk"], indirect=True)
+@pytest.mark.parametrize("is_cache_lost", [False, True])
+def test_an_edit_that_a_crash_interrupts_is_kept_in_the_state_directory_or_reported(node, lake, is_cache_lost):
+    with contextlib.suppress(OSError), read_directly(node), open(node.fuse / "lake/f", "r+b", 0) as writer:
+        writer.write(b"new")
+        node.kill()
+    (staged,) = node.cache.glob("pages/*/staged-*")
+    if is_cache_lost:
+        staged.unlink()
+    node.start()
+    kept = [it.read_bytes() for it in node.state.glob("staging/kept/*/f") if not it.is_symlink()]
+    assert kept == ([] if is_cache_lost else [b"new" + OLD[3:]]) and not staged.exists()
+    assert ("lost with its cache disk" in node.log.read_text()) == is_cache_lost
+    assert (node.fuse / "lake/f").read_bytes() == lake.stored()["f"] == OLD
 
 
 @pytest.mark.parametrize("is_same_file", [True, False])
@@ -103,6 +127,7 @@ def test_a_file_whose_content_has_come_back_can_be_written(node, is_same_file):
             assert (whole(first), whole(second)) == (OLD + b"end" * is_same_file, OLD + b"end")
 
 
+@ON_ANY_DISK
 def test_writes_to_a_mapping_are_saved(node, lake):
     with read_directly(node) as reader, open(node.fuse / "lake/f", "r+b", 0) as writer:
         with mmap.mmap(writer.fileno(), 0) as mapping:

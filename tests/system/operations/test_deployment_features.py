@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(KERNEL < (6, 18), reason="compares with a kernel
 
 @pytest.mark.parametrize(("prefix", "cache", "afterwards", "missing"), [
     ("", "cache", "true", set()),
-    ("", "/run/cache", "true", {"passthrough"}),
+    ("", "/run/cache", "true", set()),
     ("setarch --uname-2.6", "cache", "true", OLD_KERNEL),
     (AS_THE_UNIT, "cache", "true", {"read-ahead"}),
     (AS_THE_UNIT, "cache", AFTER_THE_UNIT, set()),

@@ -38,7 +38,6 @@ impl Versions {
         };
         let owner = BackingOwner::new(staging, &path.mount);
         let can_take_over = self.caches.may_trace(request)
-            && staging.can_link(file)
             && self.handles.files.io_modes.knows_all_files()
             && file
                 .metadata()

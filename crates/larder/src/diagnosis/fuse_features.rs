@@ -1,10 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which speed-ups and guarantees a FUSE mount has, given its kernel, its rights and its disks.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::PathBuf};
 
 use larder_control::{Check, FuseFeature, Verdict};
 use larder_fuse::{
@@ -12,7 +9,6 @@ use larder_fuse::{
     may_prune_all, may_trace_other_users, passthrough_unavailable_reason,
     resend_unavailable_reason,
 };
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::{
     config::Config,
@@ -29,7 +25,6 @@ const NO_TRACING: &str =
 #[derive(Debug)]
 pub(crate) struct Deployment<'a> {
     pub(crate) config: &'a Config,
-    pub(crate) state: &'a Path,
     pub(crate) caches: Vec<PathBuf>,
     pub(crate) has_writable_mount: bool,
     /// The mount, unless the server is not running.
@@ -97,12 +92,6 @@ impl Deployment<'_> {
             if STACKED.contains(&kind.as_str()) {
                 return Some(format!("move the cache {shown} from {kind} to a plain file system"));
             }
-            if self.has_writable_mount && file_system_of(cache) != file_system_of(self.state) {
-                return Some(format!(
-                    "for files that can change, the cache {shown} and the state directory must be \
-                     on one file system"
-                ));
-            }
         }
         self.why_untraced().filter(|_| self.has_writable_mount)
     }
@@ -130,11 +119,4 @@ impl Deployment<'_> {
         let remedy = format!("as root, run `echo {READ_AHEAD_KB} > {}`", file.display());
         size.is_none_or(|size| size < READ_AHEAD_KB).then_some(remedy)
     }
-}
-
-/// Returns what two directories share if a file can have a hard link in both.
-fn file_system_of(directory: &Path) -> Option<(u64, u32)> {
-    let inspect = |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok();
-    let found = std::path::absolute(directory).ok()?.ancestors().find_map(inspect)?;
-    Some((found.stx_mnt_id, found.stx_dev_minor))
 }

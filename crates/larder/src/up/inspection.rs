@@ -174,7 +174,7 @@ impl Inspector {
         }
         let caches = caches.into_iter().map(|(path, _)| path).collect();
         let mount = self.mount.as_ref();
-        let features = Deployment { config, state, caches, has_writable_mount, mount }.features();
+        let features = Deployment { config, caches, has_writable_mount, mount }.features();
         checks.push(fuse);
         checks.extend(features.iter().map(fuse_features::check));
         *self.fuse_features.lock() = features;

@@ -44,7 +44,7 @@ pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {
         checks.extend(fuse::process_access(config));
     }
     let caches = caches.into_iter().map(|(path, _)| path).collect();
-    let deployment = Deployment { config, state, caches, has_writable_mount, mount: None };
+    let deployment = Deployment { config, caches, has_writable_mount, mount: None };
     checks.extend(deployment.features().iter().map(fuse_features::check));
     checks
         .extend(config.fuse.mountpoint.as_deref().filter(|_| !is_kept).map(fuse::free_mountpoint));
