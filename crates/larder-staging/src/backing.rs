@@ -27,7 +27,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::{
     DataSource, Draft, StagedFile, Staging,
     change_set::{ChangeShape, EditKind},
-    staging::{CHUNK, failed, remove},
+    staging::{CHUNK, failed},
 };
 
 const DIGEST: &str = "user.larder.digest";
@@ -51,24 +51,6 @@ impl Staging {
         staged.link_to(source.as_ref()).map_err(|error| staged.failed(error))?;
         staged.record_digest(staged.digest()?).map(|()| staged)
     }
-}
-
-/// Removes the data file at `path`, also from the cache's disk if it is there.
-pub(crate) fn remove_data(path: &LocalPath) {
-    if let Ok(in_cache) = fs::read_link(path) {
-        remove(&in_cache);
-    }
-    remove(path);
-}
-
-/// Moves the data file at `path` to another place on the staging disk.
-pub(crate) fn move_data(path: &LocalPath, to: &LocalPath) -> io::Result<()> {
-    if !path.is_symlink() {
-        return fs::rename(path, to);
-    }
-    fs::copy(path, to)?;
-    remove_data(path);
-    Ok(())
 }
 
 impl Draft {

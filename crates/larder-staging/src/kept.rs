@@ -9,6 +9,7 @@
 
 use std::{
     fs::{self, DirBuilder},
+    io,
     os::unix::fs::DirBuilderExt,
     path::{Path as LocalPath, PathBuf},
 };
@@ -17,8 +18,7 @@ use larder_core::{Path, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    backing::move_data,
-    staging::{StagedFile, Staging, remove},
+    staging::{StagedFile, Staging, remove, remove_data},
     write_back::LOSS,
 };
 
@@ -116,6 +116,16 @@ impl StagedFile {
         self.remove_record();
         Ok(local_path)
     }
+}
+
+/// Moves the data file at `path` to another place on the staging disk.
+fn move_data(path: &LocalPath, to: &LocalPath) -> io::Result<()> {
+    if !path.is_symlink() {
+        return fs::rename(path, to);
+    }
+    fs::copy(path, to)?;
+    remove_data(path);
+    Ok(())
 }
 
 fn file_name(path: &Path) -> &str {

@@ -39,7 +39,6 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime;
 
 use crate::{
-    backing::remove_data,
     lineage::EditLog,
     mount_journal::MountJournal,
     unchanged::UnchangedBytes,
@@ -429,6 +428,14 @@ pub(crate) fn remove(path: &LocalPath) {
     if let Err(error) = larder_atomic_file::remove_if_exists(path) {
         tracing::warn!(path = %path.display(), %error, "failed to remove a staged file");
     }
+}
+
+/// Removes the data file at `path`, also from the cache's disk if it is there (see `backing`).
+pub(crate) fn remove_data(path: &LocalPath) {
+    if let Ok(in_cache) = fs::read_link(path) {
+        remove(&in_cache);
+    }
+    remove(path);
 }
 
 pub(crate) fn failed(path: &LocalPath, error: io::Error) -> Error {
