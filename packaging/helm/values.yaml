@@ -124,6 +124,8 @@ csi:
     name: ""
     # Delete removes a volume's files with its claim. Retain keeps them.
     reclaimPolicy: Delete
+    # Whether a close returns before the store has the file.
+    writeBack: false
     annotations: {}
   # Kubernetes' external-provisioner, which runs if storageClass.path is set.
   provisioner:

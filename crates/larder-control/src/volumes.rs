@@ -68,6 +68,15 @@ pub struct VolumeRequest {
     #[serde(default)]
     #[debug(skip)]
     pub user_namespace: bool,
+    /// Whether a close in the volume returns before the store has the file.
+    #[serde(default)]
+    pub write_back: bool,
+    /// Whether to load the directory into the cache, in the background.
+    #[serde(default)]
+    pub load: bool,
+    /// For how long to pin what is loaded.
+    #[serde(default)]
+    pub pin_seconds: Option<u64>,
 }
 
 /// Where a volume's directory can be found.

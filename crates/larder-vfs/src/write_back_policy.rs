@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How the server tells the mount where write-back applies.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
 use larder_core::Path;
@@ -11,4 +11,7 @@ use larder_core::Path;
 pub trait WriteBackPolicy: Debug + Send + Sync {
     /// Returns whether `file` is one of them, in a store that enforces conditional writes.
     async fn covers(&self, file: &Path) -> bool;
+
+    /// Returns the policy of a mount on which the user has chosen it for all files.
+    fn everywhere(self: Arc<Self>) -> Arc<dyn WriteBackPolicy>;
 }

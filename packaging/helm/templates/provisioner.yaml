@@ -15,7 +15,7 @@ metadata:
   labels: {{- include "larder.labels" . | nindent 4 }}
   annotations: {{ $class.annotations | default dict | toJson }}
 provisioner: {{ include "larder.driverName" . | quote }}
-parameters: {path: {{ quote $class.path }}}
+parameters: {path: {{ quote $class.path }}{{ if $class.writeBack }}, writeBack: "true"{{ end }}}
 reclaimPolicy: {{ $class.reclaimPolicy | default "Delete" }}
 ---
 apiVersion: apps/v1

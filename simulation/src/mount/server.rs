@@ -84,6 +84,10 @@ impl WriteBackPolicy for Everywhere {
     async fn covers(&self, _file: &larder_core::Path) -> bool {
         true
     }
+
+    fn everywhere(self: Arc<Self>) -> Arc<dyn WriteBackPolicy> {
+        self
+    }
 }
 
 impl Server {

@@ -136,7 +136,7 @@ def test_refusals_name_the_remedy_and_leave_nothing(node):
         ("ana", "/lake/ana/link/ssl", {}, "INVALID_ARGUMENT", "symlink"),
         ("ana", "/lake/ana/../bob", {}, "INVALID_ARGUMENT", "/MOUNT/DIRECTORY"),
         ("ana", "", {}, "INVALID_ARGUMENT", "/MOUNT/DIRECTORY"),
-        ("ana", "/lake/ana", {"readOnly": "true"}, "INVALID_ARGUMENT", "path, key, create and userNamespace"),
+        ("ana", "/lake/ana", {"readOnly": "true"}, "INVALID_ARGUMENT", "path, key, create, userNamespace"),
         ("ana", "/lake/ana", {"flags": ["uid=7"]}, "INVALID_ARGUMENT", "uid=7"),
     ]:
         text = refusal(node.publish, "pod", subject, path, **options)

@@ -74,7 +74,7 @@ def test_the_driver_neither_adopts_nor_deletes_what_it_has_not_created(node):
     assert "gone" in refusal(node.delete_volume, "/gone/shared/team/pvc-2")
     for name, options, expected in [
         ("pvc-2", {"capacity": 2000}, "ALREADY_EXISTS"), ("..", {}, "INVALID_ARGUMENT"), ("a/b", {}, "INVALID_ARGUMENT"),
-        ("pvc-3", {"namespace": ".volumes"}, "INVALID_ARGUMENT"), ("pvc-3", {"path": "lake"}, "parameter path"),
+        ("pvc-3", {"namespace": ".volumes"}, "INVALID_ARGUMENT"), ("pvc-3", {"path": "lake"}, "StorageClass's parameters"),
         ("pvc-3", {"path": "/typo/a"}, "typo"), ("pvc-3", {"pth": "/lake"}, '"pth"'), ("pvc-3", {"more": field(6, b"")}, "dataSource"),
         ("pvc-3", {"more": field(3, field(1, b""))}, "block volumes"),
     ]:

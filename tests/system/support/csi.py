@@ -90,7 +90,7 @@ def refusal(work, *arguments, **options):
 class Node:
     """The service accounts ana and bob have the keys of those names, and `both` may assume either."""
 
-    def __init__(self, directory, uri=None, environment=None):
+    def __init__(self, directory, uri=None, environment=None, cluster=""):
         self.directory, self.store = directory, directory / "store"
         # Short, because of the limit on socket paths.
         self.scratch = tempfile.TemporaryDirectory(prefix="kubelet")
@@ -103,7 +103,7 @@ class Node:
         subjects = {"ana": "ana", "bob": "bob", "both": "ana", "bot*": "bob", "ghost": "missing"}
         config = f'[[issuer]]\nurl = "{ISSUER}"\naudience = "larder"\njwks_file = "{directory}/jwks"\n'
         config += "[issuer.subjects]\n" + "".join(f'"{it}" = "{key}"\n' for it, key in subjects.items())
-        self.server = KeptLarder(directory, {"lake": uri or f"file://{self.store}"}, environment or {}, config=config,
+        self.server = KeptLarder(directory, {"lake": uri or f"file://{self.store}"}, environment or {}, config=config + cluster,
                                  writable=["lake"], fuse=directory / "host/data")
         self.plugins = []
 

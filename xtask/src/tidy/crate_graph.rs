@@ -76,6 +76,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
             "larder-fuse",
             "larder-jobs",
             "larder-keeper",
+            "larder-settings",
             "larder-staging",
             "larder-protocol",
             "larder-pages",

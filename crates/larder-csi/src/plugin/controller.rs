@@ -6,20 +6,19 @@ use std::collections::BTreeMap;
 use larder_control::{PathBody, ProvisionedVolume, VolumeUsage};
 
 use super::{
+    attributes::{Attributes, is_reserved},
     messages::{
         CapacityRange, Confirmed, CreateVolumeRequest, CreateVolumeResponse, CreatedVolume,
         NodeGetVolumeStatsResponse, Usage, ValidateVolumeCapabilitiesRequest,
         ValidateVolumeCapabilitiesResponse, VolumeCapability,
     },
     server_link::ServerLink,
-    volume::{RESERVED, invalid, parse_options, parse_path, require},
+    volume::{invalid, parse_options, require},
 };
 use crate::status::{Code, Status};
 
 /// The parameter in which the `external-provisioner` passes the claim's namespace.
 const NAMESPACE: &str = "csi.storage.k8s.io/pvc/namespace";
-/// The parameters of a StorageClass, which become the attributes of its volumes.
-const PARAMETERS: [&str; 3] = ["path", "key", "userNamespace"];
 
 pub(super) async fn create(
     server: &ServerLink,
@@ -105,19 +104,10 @@ fn attributes_of(
     if let Some(odd) = [&namespace, name].iter().find(|it| it.is_empty() || it.contains('/')) {
         return Err(invalid(format!("{odd:?} cannot be the name of a directory")));
     }
-    parameters.retain(|name, _| !RESERVED.iter().any(|prefix| name.starts_with(prefix)));
-    if let Some(name) = parameters.keys().find(|it| !PARAMETERS.contains(&it.as_str())) {
-        return Err(invalid(format!(
-            "the StorageClass has the unknown parameter {name:?}; the parameters are path, key and \
-             userNamespace"
-        )));
-    }
-    if parameters.get("userNamespace").is_some_and(|it| it.parse::<bool>().is_err()) {
-        return Err(invalid("the StorageClass's userNamespace must be \"true\" or \"false\""));
-    }
-    let root = parse_path(parameters.get("path").map_or("", String::as_str)).map_err(|_| {
-        invalid("set the StorageClass's parameter path to a directory, such as /lake/volumes")
+    parameters.retain(|name, _| !is_reserved(name));
+    let root = Attributes::parse(&parameters).map_err(|refusal| {
+        invalid(format!("correct the StorageClass's parameters: {}", refusal.message))
     })?;
-    parameters.insert("path".into(), format!("/{}/{namespace}/{name}", root.join("/")));
+    parameters.insert("path".into(), format!("{}/{namespace}/{name}", root.path()));
     Ok(parameters)
 }

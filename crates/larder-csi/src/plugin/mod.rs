@@ -2,10 +2,11 @@
 //! The node plugin, which the kubelet calls.
 //!
 //! `endpoints` listens, `grpc` and `messages` are the protocol, `service` answers the calls,
-//! `volume` parses a volume's definition, `publish` publishes it, and `bind` mounts it.
+//! `volume` and `attributes` parse a volume, `publish` publishes it, and `bind` mounts it.
 //! `controller` answers the calls about the volumes of claims, which the `external-provisioner`
 //! makes on one of the nodes. Both ask the node's server through `server_link`.
 
+mod attributes;
 mod bind;
 mod controller;
 mod endpoints;

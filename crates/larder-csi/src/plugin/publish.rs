@@ -75,18 +75,26 @@ impl Publisher {
 
     /// Mounts the volume, over any earlier mount of it.
     async fn bind(&self, volume: &Volume) -> Result<(), Status> {
-        let (path, key) = (volume.path(), volume.key.clone());
-        let (token, user_namespace) = (volume.token()?, volume.user_namespace);
-        let request = VolumeRequest { token, key, path: path.clone(), user_namespace };
+        let attributes = &volume.attributes;
+        let request = VolumeRequest {
+            token: volume.token()?,
+            key: attributes.key.clone(),
+            path: attributes.path(),
+            user_namespace: attributes.user_namespace,
+            write_back: attributes.write_back,
+            load: attributes.load,
+            pin_seconds: attributes.pin.map(|it| it.as_secs()),
+        };
         let source: VolumeSource = self.server.ask("/v1/volumes", &request).await?;
-        let (key, names) = (source.key.clone(), volume.names.clone());
-        let (creates, options, target) = (volume.creates, volume.options, volume.target.clone());
+        let (key, names) = (source.key.clone(), attributes.names.clone());
+        let (creates, options, target) =
+            (attributes.creates, volume.options, volume.target.clone());
         let cloning = blocking(move || DetachedMount::of(&source, &names, creates, options));
         let mount =
             timeout(STEP_WAIT_MAX, cloning).await.map_err(|_| self.server.no_answer())??;
         blocking(move || mount.attach(&target)).await?;
         tracing::info!(
-            target: "larder::csi::publish", pod = volume.pod, path, key,
+            target: "larder::csi::publish", pod = volume.pod, path = request.path, key,
             "published a volume"
         );
         Ok(())

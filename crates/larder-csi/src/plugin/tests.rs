@@ -72,12 +72,15 @@ fn attributes_are_parsed_and_those_of_kubernetes_are_accepted() {
     ]))
     .unwrap();
     assert_eq!(
-        [volume.path(), volume.token().unwrap(), volume.pod],
+        [volume.attributes.path(), volume.token().unwrap(), volume.pod],
         ["/lake/a b", "t", "team/job"]
     );
-    assert_eq!((volume.key.as_deref(), volume.creates), (Some("reader"), true));
+    assert_eq!(
+        (volume.attributes.key.as_deref(), volume.attributes.creates),
+        (Some("reader"), true)
+    );
     let plain = Volume::parse(&request(&[("key", "")])).unwrap();
-    assert_eq!((plain.key, plain.creates), (None, false));
+    assert_eq!((plain.attributes.key, plain.attributes.creates), (None, false));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::{
 use serde::Deserialize;
 
 use super::{
+    attributes::Attributes,
     bind::BindOptions,
     messages::{NodePublishVolumeRequest, VolumeCapability},
 };
@@ -19,19 +20,11 @@ use crate::status::{Code, Status};
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 /// The audience that the CSIDriver object requests a token for.
 const AUDIENCE: &str = "larder";
-/// The prefixes of the attributes that Kubernetes adds.
-pub(super) const RESERVED: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
 
 /// A volume to publish.
 pub(super) struct Volume {
     pub(super) target: PathBuf,
-    /// The names of the directory and its ancestors, starting with the mount.
-    pub(super) names: Vec<String>,
-    /// Whether to create the directory if it is missing.
-    pub(super) creates: bool,
-    /// Whether the pod has `hostUsers: false`, which is not in the kubelet's request.
-    pub(super) user_namespace: bool,
-    pub(super) key: Option<String>,
+    pub(super) attributes: Attributes,
     pub(super) token: Option<String>,
     pub(super) options: BindOptions,
     /// `namespace/name`, for the log.
@@ -73,41 +66,18 @@ impl Volume {
         let capability = capability.ok_or_else(|| invalid("the volume capability is missing"))?;
         let options = parse_options(capability, request.readonly)?;
         let attributes = &request.volume_context;
-        let is_known = |name: &&String| {
-            matches!(name.as_str(), "path" | "key" | "create" | "userNamespace")
-                || RESERVED.iter().any(|prefix| name.starts_with(prefix))
-        };
-        if let Some(name) = attributes.keys().find(|name| !is_known(name)) {
-            return Err(invalid(format!(
-                "unknown volume attribute {name:?}; the attributes are path, key, create and \
-                 userNamespace"
-            )));
-        }
         let attribute = |name: &str| attributes.get(name).map(String::as_str);
-        let flag = |name: &str| {
-            attribute(name).unwrap_or("false").parse().map_err(|_| {
-                invalid(format!("the volume attribute {name} must be \"true\" or \"false\""))
-            })
-        };
         let tokens = attributes.get(TOKENS).or(request.secrets.get(TOKENS));
         let tokens: Option<BTreeMap<String, Token>> =
             tokens.and_then(|text| serde_json::from_str(text).ok());
         let pod = ["csi.storage.k8s.io/pod.namespace", "csi.storage.k8s.io/pod.name"];
         Ok(Self {
             target,
-            names: parse_path(attribute("path").unwrap_or_default())?,
-            creates: flag("create")?,
-            user_namespace: flag("userNamespace")?,
-            key: attribute("key").filter(|it| !it.is_empty()).map(str::to_owned),
+            attributes: Attributes::parse(attributes)?,
             token: tokens.and_then(|mut it| it.remove(AUDIENCE)).map(|it| it.token),
             options,
             pod: pod.map(|name| attribute(name).unwrap_or_default()).join("/"),
         })
-    }
-
-    /// Returns the directory as `/mount/path`.
-    pub(super) fn path(&self) -> String {
-        format!("/{}", self.names.join("/"))
     }
 
     pub(super) fn token(&self) -> Result<String, Status> {

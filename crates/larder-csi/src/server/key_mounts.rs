@@ -5,8 +5,8 @@
 //! shares cached names and pages between all users of a mount. A mount of its own gives each key
 //! its own requests and caches. All mounts share the node's page cache on disk.
 //!
-//! Pods with a user namespace need other mount options, so a key may have a second mount. The
-//! keeper and the staging directories know a mount by its [name](mount_name).
+//! A user namespace and write-back each need a mount with other options, so a key may have four.
+//! The keeper and the staging directories know a mount by its [name](mount_name).
 //!
 //! All methods block.
 
@@ -21,7 +21,7 @@ use std::{
 };
 
 use larder_client::Filesystem;
-use larder_control::VolumeSource;
+use larder_control::{VolumeRequest, VolumeSource};
 use larder_core::{Error, Result};
 use larder_fuse::{FuseFrontEnd, MountDescriptors, Settings};
 use larder_keeper::{Holdings, KeeperLink};
@@ -40,14 +40,17 @@ const MOUNTS_MAX: usize = 120;
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// Ends the name of a mount that allows id mappings. No key has a comma in its name.
 const ID_MAPPABLE: &str = ",idmap";
+/// Follows the key in the name of a mount whose volumes have chosen write-back.
+const WRITE_BACK: &str = ",writeback";
 
-/// Returns the name of one of the mounts of `key`.
-pub(super) fn mount_name(key: &str, is_id_mappable: bool) -> Arc<str> {
-    [key, if is_id_mappable { ID_MAPPABLE } else { "" }].concat().into()
+/// Returns the name of the mount of `key` that suits `request`.
+pub(super) fn mount_name(key: &str, request: &VolumeRequest) -> Arc<str> {
+    let write_back = if request.write_back { WRITE_BACK } else { "" };
+    [key, write_back, if request.user_namespace { ID_MAPPABLE } else { "" }].concat().into()
 }
 
 fn key_of(name: &str) -> &str {
-    name.strip_suffix(ID_MAPPABLE).unwrap_or(name)
+    name.split_once(',').map_or(name, |(key, _)| key)
 }
 
 /// What the mounts are made from.
@@ -195,6 +198,10 @@ impl KeyMounts {
             starts_read_only: false,
             key: Some(key_of(name).into()),
             is_id_mappable: name.ends_with(ID_MAPPABLE),
+            write_back: settings.write_back.clone().map(|it| match name.contains(WRITE_BACK) {
+                true => it.everywhere(),
+                false => it,
+            }),
             view: larder_fuse::View::default(),
             ..settings.clone()
         };

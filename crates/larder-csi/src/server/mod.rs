@@ -2,6 +2,7 @@
 //! The server's side of CSI volumes: decides which key a pod gets, and provides that key's mount.
 
 mod key_mounts;
+mod loads;
 mod provisioner;
 #[cfg(test)]
 mod tests;
@@ -13,16 +14,22 @@ use futures::future::BoxFuture;
 use larder_client::{Filesystem, rights::Issuer};
 use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
 use larder_core::{Error, ErrorKind, Path, Result, unblock};
+use larder_jobs::Jobs;
 
 use key_mounts::mount_name;
 pub use key_mounts::{KeyMountParts, KeyMounts};
 pub use provisioner::Provisioner;
+
+/// The user that `larder jobs` shows for the jobs of volumes. The plugin runs as root.
+const JOB_USER: u32 = 0;
 
 /// Answers the CSI node plugin.
 #[derive(Debug)]
 pub struct Volumes {
     /// Evaluates the keys' policies.
     pub filesystem: Arc<Filesystem>,
+    /// Runs the loads that volumes ask for.
+    pub jobs: Jobs,
     /// The issuers whose tokens are trusted.
     pub issuers: Arc<[Issuer]>,
     /// `None` if the server has no FUSE mount point.
@@ -101,8 +108,13 @@ impl VolumeControl for Volumes {
             })?;
             let key = self.key_of(&request).await?;
             self.check_rights(&key, &request.path).await?;
-            let name = mount_name(&key, request.user_namespace);
-            unblock(move || mounts.provide(&name)).await?
+            let load = self.plan_load(&key, &request).await?;
+            let name = mount_name(&key, &request);
+            let source = unblock(move || mounts.provide(&name)).await??;
+            if let Some(spec) = load {
+                self.start_load(spec);
+            }
+            Ok(source)
         })
     }
 

@@ -18,14 +18,15 @@ use larder_protocol::wire::{
 };
 use parking_lot::Mutex;
 
-use super::volume_records::{VolumePaths, VolumeRecord, write_file};
+use super::{
+    JOB_USER,
+    volume_records::{VolumePaths, VolumeRecord, write_file},
+};
 
 /// How long a call waits for a job or a count. Its caller repeats it.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 /// How long a count is reported. Each one lists the volume, and the kubelet asks every minute.
 const COUNT_LIFETIME: Duration = Duration::from_secs(600);
-/// The user that `larder jobs` shows for a deletion. The plugin runs as root.
-const ROOT: u32 = 0;
 
 /// Answers the controller calls that the CSI node plugin passes on.
 #[derive(Debug)]
@@ -74,7 +75,7 @@ impl Provisioner {
         let id = match reports.find(|it| it.job.work == work && !it.state.has_ended()) {
             Some(running) => running.job.id,
             None if !self.has_entries(directory).await? => return Ok(()),
-            None => self.jobs.start(ROOT, JobSpec::new(work)).await?.job.id,
+            None => self.jobs.start(JOB_USER, JobSpec::new(work)).await?.job.id,
         };
         let unfinished = |problem: &str| {
             Error::unavailable(format!("{directory} {problem}; see the job {id} in `larder jobs`"))

@@ -77,6 +77,7 @@ impl Jobs {
             peers: OnceLock::new(),
             replicator: OnceLock::new(),
             store,
+            starting_once: tokio::sync::Mutex::default(),
             is_closed: watch::Sender::new(false),
             seams,
         })))

@@ -11,6 +11,7 @@ mod health;
 pub(crate) mod jobs;
 mod lease;
 mod legacy;
+mod once;
 mod permits;
 mod placement;
 mod plan;

@@ -354,11 +354,12 @@ async fn control_front_end(
 
 fn volumes(
     config: &Config,
-    ServerComponents { filesystem, .. }: &ServerComponents,
+    ServerComponents { filesystem, jobs, .. }: &ServerComponents,
     fuse: Option<&KeptMount>,
 ) -> Result<Arc<Volumes>> {
     Ok(Arc::new(Volumes {
         filesystem: Arc::clone(filesystem),
+        jobs: jobs.clone(),
         issuers: super::auth::issuers(config, filesystem.clock())?,
         mounts: fuse.map(|it| Arc::clone(&it.key_mounts)),
     }))

@@ -77,13 +77,10 @@ impl WriteBack {
         }
         self.worker.storage(mount).ok()?.enforces(PreconditionKind::PutAbsent).await
     }
-}
 
-#[async_trait]
-impl WriteBackPolicy for WriteBack {
-    async fn covers(&self, file: &Path) -> bool {
-        let is_configured = || self.directories.iter().any(|it| it.covers(file));
-        let is_chosen = self.worker.write_back_setting(file).unwrap_or_else(is_configured);
+    /// Returns whether write-back applies to `file`. Without a rule, `is_default` chooses.
+    async fn applies(&self, file: &Path, is_default: bool) -> bool {
+        let is_chosen = self.worker.write_back_setting(file).unwrap_or(is_default);
         if !is_chosen || self.is_stopped.load(Ordering::SeqCst) {
             return false;
         }
@@ -97,5 +94,31 @@ impl WriteBackPolicy for WriteBack {
             );
         }
         is_suitable == Some(true)
+    }
+}
+
+#[async_trait]
+impl WriteBackPolicy for WriteBack {
+    async fn covers(&self, file: &Path) -> bool {
+        self.applies(file, self.directories.iter().any(|it| it.covers(file))).await
+    }
+
+    fn everywhere(self: Arc<Self>) -> Arc<dyn WriteBackPolicy> {
+        Arc::new(Everywhere(self))
+    }
+}
+
+/// Write-back for all files that no rule excludes.
+#[derive(Debug)]
+struct Everywhere(Arc<WriteBack>);
+
+#[async_trait]
+impl WriteBackPolicy for Everywhere {
+    async fn covers(&self, file: &Path) -> bool {
+        self.0.applies(file, true).await
+    }
+
+    fn everywhere(self: Arc<Self>) -> Arc<dyn WriteBackPolicy> {
+        self
     }
 }
