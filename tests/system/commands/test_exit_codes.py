@@ -26,7 +26,7 @@ def refused(larder, code, *words):
     ('freshnes = "5s"\n', ["larder.toml:4:", "did you mean 'freshness'"]),
     ('freshness = "5 parsecs"\n', ["larder.toml:4:", "5 parsecs", "60s"]),
     ('stale_if_error = 5\n', ["larder.toml:4:", "stale_if_error"]),
-    ('[s3]\nlisten = "nowhere"\n', ["larder.toml:5:", "s3.listen", "nowhere", "127.0.0.1:9710"]),
+    ('[s3]\nlisten = "nowhere"\n', ["larder.toml:5:", "s3.listen", "nowhere", "127.0.0.1:PORT"]),
     ('[[cache]]\npath = "x"\nsize = "10 parsecs"\n', ["10 parsecs"]),
     ('x = = 3\n', ["larder.toml:4:"]),
     ('[[mount]]\nname = "lake"\nuri = "file:///tmp"\n', ["lake"]),
@@ -74,7 +74,7 @@ def test_a_bucket_of_another_region(make_larder, proxy, bucket):
 
 
 @pytest.mark.parametrize("flag, value, words", [
-    ("--s3", "localhost", ["s3.listen", "'localhost'", "127.0.0.1:9710"]),
+    ("--s3", "localhost", ["s3.listen", "'localhost'", "127.0.0.1:PORT"]),
     ("--s3", "203.0.113.5:9710", ["203.0.113.5 is not an address", "--s3"]),
     ("--http", "203.0.113.5:9711", ["203.0.113.5 is not an address", "--http"]),
     ("--http", "same", ["s3.listen and http.listen are both", "a different port"]),
