@@ -113,11 +113,23 @@ def test_a_file_takes_the_name_of_a_removed_directory_at_once(lakes):
     assert tree(one) == {"d": b"0"}
 
 
+@pytest.mark.parametrize("lakes", ["directory"], indirect=True)
+def test_a_directory_stays_if_it_has_an_unsaved_file_that_this_node_cannot_list(lakes):
+    one, two = lakes
+    (one / "d").mkdir()
+    with FileIO(two / "d/unsaved", "x") as file:
+        file.write(b"data")
+        with pytest.raises(OSError, match="not empty"):
+            (one / "d").rmdir()
+    assert (one / "d/unsaved").read_bytes() == b"data"
+
+
 def test_a_late_removal_does_not_restore_the_parent(cluster_of_lakes, lakes):
     one, two = lakes
     (one / "d/sub").mkdir(parents=True)
     held = os.open(two / "d", os.O_RDONLY)
-    with os.scandir(two / "d/sub"), FileIO(two / "d/unsaved", "x"):
+    is_bucket = cluster_of_lakes.mounts["lake"].startswith("s3:")
+    with os.scandir(two / "d/sub"), FileIO(two / "d/unsaved", "x") if is_bucket else contextlib.nullcontext():
         shutil.rmtree(one / "d")
         for change in os.utime, os.rmdir:
             with pytest.raises(FileNotFoundError):
