@@ -23,6 +23,8 @@ use crate::{
 
 /// How long a lookup waits for another node to remove an old directory.
 const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A shorter lookup is not worth the search for its caller's usage account.
+const NOTABLE_WAIT: Duration = Duration::from_millis(1);
 
 impl Vfs {
     /// Looks up a name.
@@ -41,6 +43,9 @@ impl Vfs {
             let mut resolved = self.lookup_locally(request, name).await;
             if self.may_be_peer_draft(request, &resolved) {
                 resolved = Box::pin(self.lookup_at_peers(request, name, resolved)).await;
+            }
+            if self.context.elapsed() >= began + NOTABLE_WAIT {
+                self.count_waits_for(name);
             }
             let resolved = resolved?;
             match &resolved.inode {
@@ -66,6 +71,15 @@ impl Vfs {
                 .names
                 .rename_locks
                 .excludes_read(|| Vec::from_iter(self.names.entry_lock_path(name)))
+    }
+
+    /// Has the waits of the current request count for its caller, as those of a read do.
+    fn count_waits_for(&self, name: &EntryName) {
+        if let Ok(Some(directory)) = self.names.directory(name.parent) {
+            let key = format!("{}{}", directory.key.as_str(), name.name.to_string_lossy());
+            let usage = self.namespace.filesystem.authorizer().usage();
+            usage.account(&current_grant(), directory.mount.as_str(), &key);
+        }
     }
 
     /// Looks up a name among this mount's drafts and in the store.

@@ -74,6 +74,12 @@ def test_a_slow_store_is_named_although_a_peer_has_waited_for_it(make_cluster, k
     until(lambda: any(it["waited"].get("store", 0) > 3.9 for it in document(node, "top")["teams"].values()))
 
 
+def test_the_wait_of_a_lookup_on_the_mount_is_counted(mounted, keys, proxy):
+    proxy.faults({"match": {"path_contains": keys[0]}, "action": {"delay": {"ms": 2_000}}})
+    (mounted.fuse / "lake" / keys[0]).stat()
+    until(lambda: any(it["waited"].get("store", 0) > 1.9 for it in document(mounted, "top")["teams"].values()))
+
+
 @pytest.mark.parametrize("words", [["cp", "-r", "/lake/cold", "/lake/copy"], ["rm", "-r", "/lake/cold"]])
 def test_a_job_says_why_it_retries_and_keeps_its_counts_over_a_crash(writable, keys, proxy, words):
     proxy.faults({"match": {"path_contains": "/7"}, "action": {"status": {"code": 503}}})
