@@ -4,6 +4,7 @@
 Prints the seconds that the workload has taken.
 """
 
+import mmap
 import os
 import random
 import shutil
@@ -80,7 +81,7 @@ def save(path: Path) -> None:
 
 def read_large(path: Path, order: str, place: str) -> None:
     """Reads a file that is in memory, but not in the pages of a mount."""
-    buffer = bytearray(MIB)
+    buffer = mmap.mmap(-1, MIB)
     for _ in range(3):
         with open(path, "rb", 0) as file:
             while file.readinto(buffer):
@@ -90,7 +91,9 @@ def read_large(path: Path, order: str, place: str) -> None:
         # Larder verifies a large file in the background.
         time.sleep(0.2)
     offsets = [4096 * it for it in random.Random(7).sample(range(LARGE_MIB * 256), 20_000)]
-    with timed(), open(path, "rb", 0) as file:
+    # On a local disk, O_DIRECT would leave the memory.
+    flags = os.O_DIRECT if (order, place) == ("direct", "mount") else 0
+    with timed(), open(os.open(path, os.O_RDONLY | flags), "rb", 0) as file:
         if order == "random":
             assert all(len(os.pread(file.fileno(), 4096, it)) == 4096 for it in offsets)
         else:

@@ -27,6 +27,8 @@ const LOCAL: &str = "a local disk";
 const JUICEFS: &str = "JuiceFS";
 /// The same build with a cluster's settings, so that it serves locks and follows edits.
 const CLUSTERED: &str = "a cluster of one";
+/// The same build, to which the kernel reports a version before 6.9.
+const OLD_KERNEL: &str = "an old kernel";
 
 #[derive(Debug, Clone, Copy)]
 enum Workload {
@@ -41,12 +43,13 @@ enum Workload {
 type Limits = (f64, f64);
 
 /// The workloads. Each uses the files of an earlier one.
-const CASES: [(&str, Workload, Option<Limits>); 6] = [
+const CASES: [(&str, Workload, Option<Limits>); 7] = [
     ("unpack a tree", Workload::Unpack, None),
     ("stat its files five times", Workload::Stat, Some((2.0, 4.0))),
     ("open and read them", Workload::Open, Some((4.0, 7.0))),
     ("save 512 MiB", Workload::Save, None),
     ("read it, cached", Workload::Read("sequential"), Some((1.25, 2.5))),
+    ("read it with O_DIRECT", Workload::Read("direct"), None),
     ("read 4 KiB of it at random", Workload::Read("random"), Some((1.25, 4.0))),
 ];
 
@@ -62,10 +65,12 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let minio = Minio::start(&folder.join("store"), BUCKET)?;
     let store = Store { address: minio.s3.address, keys: minio.s3.keys.clone() };
     let (mut sides, mut nodes, mut peer) = (Vec::new(), Vec::new(), None);
-    for (at, (name, program)) in
-        plan.builds().chain([(CLUSTERED.into(), &*plan.larder)]).enumerate()
-    {
+    let variants = [CLUSTERED, OLD_KERNEL].map(|name| (name.into(), &*plan.larder));
+    for (at, (name, program)) in plan.builds().chain(variants).enumerate() {
         let mut options = LaunchOptions::writable("lake");
+        if name == OLD_KERNEL {
+            options.wrapper = vec!["setarch".into(), "--uname-2.6".into()];
+        }
         if name == CLUSTERED {
             options
                 .arguments
@@ -92,28 +97,56 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (case, workload, limits) in CASES {
         let times = plan.take_turns(&sides, |side, round| workload.run(side, round, &archive))?;
-        rows.extend(sides.iter().zip(&times).skip(1).map(|((name, _), reference)| {
-            let limits = limits.filter(|_| name == LOCAL);
-            Row {
-                bench: "programs",
-                case: format!("{case}, against {name}"),
-                figure: "ms",
-                larder: times[0].clone(),
-                reference: reference.clone(),
-                bound: limits.map(|(_, floor)| Bound::AtMost(floor)),
-                goal: limits
-                    .map(|(goal, _)| goal)
-                    .or((name == JUICEFS).then_some(1.0))
-                    .map(Bound::AtMost),
-            }
-        }));
+        rows.extend(compare((case, workload, limits), &sides, &times));
     }
     // Shut down the clients before their store.
     drop((nodes, peer));
     Ok(rows)
 }
 
+/// Compares the first side with each other one, and the old kernel with the local disk.
+fn compare(
+    (case, workload, limits): (&str, Workload, Option<Limits>),
+    sides: &[(String, PathBuf)],
+    times: &[Vec<f64>],
+) -> Vec<Row> {
+    let row = |case, larder: &[f64], reference: &[f64]| Row {
+        bench: "programs",
+        case,
+        figure: "ms",
+        larder: larder.to_vec(),
+        reference: reference.to_vec(),
+        bound: None,
+        goal: None,
+    };
+    let local = sides.iter().zip(times).find(|(side, _)| side.0 == LOCAL);
+    let local = local.map_or(&[][..], |(_, times)| times);
+    let rows = sides.iter().zip(times).skip(1).map(|((name, _), own)| {
+        if name == OLD_KERNEL {
+            let goal = workload.goal_on_old_kernel().map(Bound::AtMost);
+            return Row { goal, ..row(format!("{case} on {name}, against {LOCAL}"), own, local) };
+        }
+        let limits = limits.filter(|_| name == LOCAL);
+        let goal = limits.map(|(goal, _)| goal).or((name == JUICEFS).then_some(1.0));
+        Row {
+            bound: limits.map(|(_, floor)| Bound::AtMost(floor)),
+            goal: goal.map(Bound::AtMost),
+            ..row(format!("{case}, against {name}"), &times[0], own)
+        }
+    });
+    rows.collect()
+}
+
 impl Workload {
+    /// Returns the goal as a multiple of the local time.
+    fn goal_on_old_kernel(self) -> Option<f64> {
+        match self {
+            Self::Stat => Some(2.0),
+            Self::Read("sequential") => Some(3.5),
+            Self::Unpack | Self::Open | Self::Save | Self::Read(_) => None,
+        }
+    }
+
     /// Returns the milliseconds of one round on one side.
     fn run(self, (name, root): &(String, PathBuf), round: usize, archive: &Path) -> Result<f64> {
         let (tree, large) = (root.join(format!("tree-{round}")), root.join("large"));

@@ -57,6 +57,8 @@ pub struct LaunchOptions {
     pub http: Option<SocketAddr>,
     /// A command prefix for starting the process, such as `ip netns exec NAME`.
     pub launcher: Vec<String>,
+    /// A command prefix that leaves the process on this network.
+    pub wrapper: Vec<String>,
     /// The cache capacity.
     pub cache: &'static str,
     /// Extra arguments for `larder up`.
@@ -72,6 +74,7 @@ impl Default for LaunchOptions {
             address,
             http: None,
             launcher: Vec::new(),
+            wrapper: Vec::new(),
             cache: "64GiB",
             arguments: Vec::new(),
             has_fuse: false,
@@ -131,7 +134,7 @@ impl Larder {
         fs::create_dir_all(&cache)?;
         let s3 = options.listen_address(9710)?;
         let http = options.http.map_or_else(|| options.listen_address(9711), Ok)?;
-        let mut command = match &options.launcher[..] {
+        let mut command = match &[&options.launcher[..], &options.wrapper].concat()[..] {
             [] => command_in(settings.memory_group.as_deref(), settings.program),
             [first, rest @ ..] => {
                 let mut command = Command::new(first);
