@@ -55,13 +55,16 @@ for round in 1 2; do
 done
 cat /var/lib/larder-mounts/*/output.log
 """
-# A second server is the object store. Changes arrive over S3, as they would from another node.
-CACHED_NAMES = """
-cd /tmp; mkdir store mnt; for name in file gone directory; do echo old >store/$name; done; echo newer >newer
-seq 200000 >store/large
+# Another server is the object store.
+WITH_A_BUCKET = """
+cd /tmp; mkdir store
 larder --state /tmp/origin up --detach --mount bucket=file:///tmp/store --writable bucket --cache /tmp/a:64MiB \\
     --s3 127.0.0.1:9000 --http 127.0.0.1:9001
 export LARDER_STATE=/tmp/state AWS_SHARED_CREDENTIALS_FILE=/tmp/origin/credentials AWS_REGION=us-east-1
+"""
+# Changes arrive over S3, as they would from another node.
+CACHED_NAMES = WITH_A_BUCKET + """
+mkdir mnt; for name in file gone directory; do echo old >store/$name; done; echo newer >newer; seq 200000 >store/large
 larder up --detach --mount lake=s3://bucket --endpoint http://127.0.0.1:9000 --writable lake --fuse /tmp/mnt \\
     --cache /tmp/b:64MiB
 count() { wget -qO- http://127.0.0.1:9711/metrics | awk '/^larder_face_requests_total.*"'$1'"/ {n += $NF} END {print n + 0}'; }
@@ -74,6 +77,25 @@ larder rm /lake/directory; larder cp file:///tmp/newer /lake/directory/child; sl
 md5sum large; before=$(count read); md5sum large; [ $(count read) = $before ] && echo "the pages are kept"
 echo -ne '\\0' | larder drop-names /tmp/mnt; md5sum large; [ $(count read) != $before ] && echo "the inode was dropped"
 echo written >new; echo "the mount is still $(cat /tmp/store/new)"
+"""
+GUARANTEES = WITH_A_BUCKET + """
+echo "a secret of the cluster that is long enough" >key
+for n in 1 2; do
+    mkdir mnt$n; larder --state /tmp/state$n up --detach --mount lake=s3://bucket --endpoint http://127.0.0.1:9000 --shared lake \\
+        --writable lake --fuse /tmp/mnt$n --cache /tmp/cache$n:64MiB --s3 127.0.0.1:0 --http 127.0.0.1:0 \\
+        --cluster-key key --peer-listen 127.0.0.1:910$n --join 127.0.0.1:9101 >/dev/null
+done
+sleep 10; one=/tmp/mnt1/lake two=/tmp/mnt2/lake
+echo x >$one/lock; flock $one/lock sh -c "flock -n $two/lock true || echo a lock excludes the other node"
+flock -n $two/lock echo "its release frees it"
+for root in $one $two; do (for line in 1 2 3 4; do echo $root $line >>$root/log; done) & done; wait
+echo "the log has $(sort -u store/log | wc -l) lines"
+echo good >$one/last; sh -c "exec >$one/last; echo half; kill -9 \\$\\$"; sleep 3; echo "a killed rewrite leaves $(cat store/last)"
+echo job >$one/job; (mv $one/job $one/a && echo >>won) & (mv $two/job $two/b && echo >>won) & wait
+echo "$(wc -l <won) node renames a file"
+echo old >$one/name; sleep 2; cat $two/name; echo newer >$one/tmp; mv $one/tmp $one/name
+echo "a replaced name has $(stat -c %s $two/name) bytes"
+exec 3>$one/running; echo output >&3; sleep 3; echo "a running job shows its $(cat $two/running)"; exec 3>&-
 """
 ON_LINUX_6_1 = pytest.mark.skipif(not (ROOT / ".tools/old-kernel/boot").exists(), reason="Linux 6.1 is not installed")
 
@@ -112,6 +134,16 @@ def test_linux_6_1_caches_names_and_shows_each_change(tmp_path):
     output = output_on_linux_6_1(tmp_path, CACHED_NAMES)
     for line in ["names are cached", "the file has 6 bytes: newer", "the removal shows", "the child is newer", "the pages are kept",
                  "the inode was dropped", "the mount is still written"]:
+        assert line in output, output
+
+
+@FULL
+@ON_LINUX_6_1
+@pytest.mark.timeout(1000)
+def test_two_nodes_on_linux_6_1_keep_the_guarantees_of_the_mount(tmp_path):
+    output = output_on_linux_6_1(tmp_path, GUARANTEES)
+    for line in ["a lock excludes the other node", "its release frees it", "the log has 8 lines", "a killed rewrite leaves good",
+                 "1 node renames a file", "a replaced name has 6 bytes", "a running job shows its output"]:
         assert line in output, output
 
 
