@@ -25,7 +25,7 @@ use larder_control::{
     job::{JobKind, JobReport},
 };
 use larder_core::{Error, ErrorKind, Path};
-use larder_jobs::{DatasetRequest, JobSpec};
+use larder_jobs::{DatasetRequest, JobSpec, KeyLoad};
 use larder_overview::Viewer;
 use larder_snapshots::{SnapshotEvent, SnapshotInfo, SnapshotRequest};
 use tokio::time::timeout;
@@ -48,9 +48,9 @@ pub(crate) fn router<S>(facts: HttpContext) -> Router<S> {
     let openapi = ([(CONTENT_TYPE, "application/json")], include_str!("page/openapi.json"));
     Router::new()
         .route("/api/v1/free", post(free))
-        .route("/api/v1/load", post(load))
         .route("/api/v1/jobs/order", post(set_job_state))
         .route_layer(from_fn(require_owner))
+        .route("/api/v1/load", post(load))
         .route("/api/v1/overview", get(overview))
         .route("/api/v1/explain", get(explain))
         .route("/api/v1/dataset", get(dataset))
@@ -166,7 +166,16 @@ async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<Snap
 }
 
 async fn load(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<JobReport> {
-    let Call { context, audit, .. } = call;
+    let Call { context, audit, caller } = call;
     let path = body.path.parse::<Path>()?.to_string();
-    Ok(Json(audit.job(context.jobs.start(u32::MAX, JobSpec::new(JobKind::Load { path })).await?)))
+    let started = match Viewer::of(&caller) {
+        Viewer::Owner => context.jobs.start(u32::MAX, JobSpec::new(JobKind::Load { path })).await,
+        Viewer::Named(identity, _) => {
+            let load =
+                KeyLoad { key: identity.name(), caller: &caller, path: &path, pin_seconds: None };
+            context.jobs.start_key_load(u32::MAX, load).await
+        }
+        Viewer::Anonymous => Err(Error::denied("this request must be signed with a key")),
+    };
+    Ok(Json(audit.job(started?)))
 }

@@ -42,6 +42,7 @@ pub use engine::{
     datasets::DatasetRequest,
     full_paths::removes_files,
     jobs::{Jobs, JobsConfig},
+    key_loads::KeyLoad,
     schedule::Schedule,
     start::JobSpec,
 };

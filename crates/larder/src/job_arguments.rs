@@ -38,9 +38,10 @@ pub(crate) struct JobArgs {
     #[arg(long, value_name = "FILE", help_heading = FILTERS)]
     exclude_from: Vec<PathBuf>,
     /// Process only the files named in this file, one relative or full path per line (`-` for
-    /// stdin), instead of listing the directory.
+    /// stdin), instead of listing the directory. For `load`, a path that ends with a slash stands
+    /// for all files below it.
     #[arg(long, value_name = "FILE", help_heading = FILTERS)]
-    files_from: Option<PathBuf>,
+    pub(crate) files_from: Option<PathBuf>,
     /// Whether the job's path is a single file rather than a directory.
     #[arg(skip)]
     pub(crate) is_one_file: bool,

@@ -230,7 +230,8 @@ HTTP = {
     ("GET", "/api/v1/status"): OPEN, ("GET", "/api/v1/overview"): OPEN, ("GET", "/api/v1/openapi.json"): OPEN,
     ("GET", "/api/v1/explain"): LISTERS, ("GET", "/api/v1/snapshots"): LISTERS,
     ("GET", "/api/v1/dataset"): LISTERS, ("GET", "/api/v1/datasets"): OPEN,
-    ("POST", "/api/v1/free"): OWNERS, ("POST", "/api/v1/load"): OWNERS, ("POST", "/api/v1/jobs/order"): OWNERS,
+    ("POST", "/api/v1/free"): OWNERS, ("POST", "/api/v1/load"): "needs the right to read it",
+    ("POST", "/api/v1/jobs/order"): OWNERS,
     ("POST", "/api/v1/notifications"): "needs a feed's token, which no key replaces",
 }
 

@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import signal
+import subprocess
 import threading
 import time
 
@@ -150,6 +151,31 @@ def test_rules_and_shares_are_stated_once_for_the_cluster(make_cluster, fill):
     cluster.more = '[[rules]]\npath = "/lake/x"\ncache = false'
     cluster.add()
     until(lambda: "configured rules differ" in late.cli("status").stdout)
+
+
+def test_a_team_loads_with_its_key_and_within_its_share(make_cluster, fill):
+    node, _, _ = make_cluster(1).nodes[0], fill("team", 8), fill("teammates", 1)
+    added = node.cli("keys", "add", "team", "--read", "/lake/team", "--share", "30MiB").stdout
+    pair = ":".join(line.split()[-1] for line in added.splitlines() if line.startswith("aws_"))
+
+    def load(path):
+        command = ["curl", "-s", "--aws-sigv4", "aws:amz:us-east-1:larder", "--user", pair]
+        return subprocess.check_output([*command, "--json", json.dumps({"path": path}), f"{node.http}/api/v1/load"], text=True)
+
+    assert "may not list and read all" in load("/lake") and "may not list and read all" in load("/lake/teammates")
+    node.cli("jobs", json.loads(load("/lake/team"))["id"], "--follow")
+    assert lines(node, "keys", "list")[0]["usage"]["cached_bytes"] == pytest.approx(4 * MIB, rel=0.05)
+
+
+def test_a_list_of_files_to_load_may_name_directories(make_cluster, fill, tmp_path):
+    node = make_cluster(1).nodes[0]
+    fill("a/deep", 2), fill("ab", 1), fill("b", 3)
+    (tmp_path / "list").write_text("/lake/a/\nb/1\n")
+    node.cli("load", "/lake", "--files-from", tmp_path / "list")
+    assert [round(dataset(node, f"/lake/{it}")["cached"], 1) for it in ["a", "ab", "b"]] == [1, 0, 0.3]
+    for line, remedy in ("/lake/b", "with a slash"), ("/lake/none/", "no files"):
+        (tmp_path / "list").write_text(line)
+        assert remedy in node.cli("load", "/lake", "--files-from", tmp_path / "list", check=False).stderr
 
 
 def test_a_large_directory_is_measured_by_a_sample(make_larder, tmp_path):

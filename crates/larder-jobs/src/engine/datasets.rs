@@ -130,7 +130,7 @@ impl Jobs {
             return Ok(());
         };
         if let Some(key) = &options.share
-            && !filesystem.report().await?.rules.iter().any(|it| it.path == format!("key {key}"))
+            && !self.has_share(key).await?
         {
             return Err(Error::invalid(format!(
                 "{key} has no share; run `larder keys set {key} --share SIZE`"

@@ -7,14 +7,14 @@
 //! It is anchored if the job's directory contains a directory `lake`, and a full path otherwise.
 //! A job that removes files fails where the wrong reading could remove more.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, mem};
 
 use larder_core::{Error, MountPoint, Result};
 use larder_protocol::wire::job::JobKind;
 use larder_ufs::location::redact_credentials;
 
 use crate::{
-    engine::{scheduler::Scheduler, start::JobSpec},
+    engine::{listed_directories::expand_directories, scheduler::Scheduler, start::JobSpec},
     location::{directory::Location, local::canonicalize_existing},
     select::{
         pattern::Pattern,
@@ -66,6 +66,9 @@ impl Scheduler {
             if files.is_empty() {
                 let message = "--files-from names only the job's directory; list the files in it";
                 return Err(Error::invalid(message));
+            }
+            if matches!(spec.work, JobKind::Load { .. }) {
+                *files = expand_directories(&resolver.locations[0], mem::take(files)).await?;
             }
         }
         Ok(spec)

@@ -43,7 +43,7 @@ impl Jobs {
     }
 
     /// Returns the jobs of `spec` whose work this node benefits from.
-    fn reports_of(&self, spec: &JobSpec) -> Vec<JobReport> {
+    pub(super) fn reports_of(&self, spec: &JobSpec) -> Vec<JobReport> {
         let mut reports = self.reports();
         reports.retain(|JobReport { job, .. }| {
             job.work == spec.work

@@ -52,7 +52,7 @@ pub(crate) struct Scheduler {
     pub(crate) peers: OnceLock<Arc<dyn JobPeers>>,
     pub(crate) replicator: OnceLock<Arc<Replicator>>,
     pub(crate) store: Arc<JobStore>,
-    /// Held while `start_once` looks for a job and starts it.
+    /// Held between the search for an equal job and the start of a new one.
     pub(crate) starting_once: tokio::sync::Mutex<()>,
     /// Whether the node is shutting down, so that no job will make progress.
     pub(crate) is_closed: watch::Sender<bool>,
