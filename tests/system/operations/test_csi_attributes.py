@@ -64,11 +64,21 @@ def test_a_volume_loads_and_pins_only_what_its_key_may(nodes, minio, relay):
     assert "may not list and read all" in refusal(node.publish, "a", "ana", "/lake", load="true")
     for time in ["true", "0s", "31d"]:
         assert "at most 30 days" in refusal(node.publish, "a", "ana", "/lake/ana", pin=time)
+    assert "NOT_FOUND" in refusal(node.publish, "a", "ana", "/lake/ana/missing", pin="1h")
     node.server.cli("keys", "set", "bob", "--share", "10MiB")
     assert "limited to a share" in refusal(node.publish, "b", "bob", "/lake/bob", pin="1h")
     node.publish("b", "bob", "/lake/bob", load="true")
     (job,) = until(lambda: lines(node, "jobs"))
     assert job["choice"]["share"] == "bob" and "/lake" not in node.server.cli("pins").stdout
+
+
+def test_a_deleted_claim_leaves_no_pin(nodes):
+    volume = nodes[0].create_volume("pvc-1")
+    (nodes[0].publish("a", "ana", volume) / "file").write_bytes(b"x")
+    nodes[1].publish("b", "ana", volume, pin="1h")
+    until(lambda: volume in nodes[0].server.cli("pins").stdout)
+    nodes[0].delete_volume(volume)
+    assert volume not in nodes[1].server.cli("pins").stdout
 
 
 def test_only_the_volume_that_asks_for_write_back_has_it_also_after_a_restart(nodes, minio, relay):

@@ -8,18 +8,15 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use larder_client::{Caller, Filesystem, Grant};
+use larder_client::{Caller, Filesystem, Grant, UploadScope};
 use larder_control::{ProvisionedVolume, VolumeProvisioner, VolumeUsage};
 use larder_core::{Error, Path, Result, TaskKind, optional};
 use larder_jobs::{JobSpec, Jobs};
-use larder_protocol::wire::{
-    job::JobKind,
-    message::{ListRequest, ListStart},
-};
+use larder_protocol::wire::job::JobKind;
 use parking_lot::Mutex;
 
 use super::{
-    JOB_USER,
+    JOB_USER, has_entries,
     volume_records::{VolumePaths, VolumeRecord, write_file},
 };
 
@@ -53,7 +50,7 @@ impl Provisioner {
         let (filesystem, directory) = (&self.filesystem, &paths.directory);
         let record = match VolumeRecord::read(filesystem, &paths.record).await? {
             Some(record) => record,
-            None if self.has_entries(directory).await? => {
+            None if has_entries(&self.filesystem, directory).await? => {
                 return Err(Error::already_exists(format!(
                     "{directory} has files that the driver did not create; create the claim again"
                 )));
@@ -74,27 +71,21 @@ impl Provisioner {
         let mut reports = self.jobs.reports().into_iter();
         let id = match reports.find(|it| it.job.work == work && !it.state.has_ended()) {
             Some(running) => running.job.id,
-            None if !self.has_entries(directory).await? => return Ok(()),
+            None if !has_entries(&self.filesystem, directory).await? => return Ok(()),
             None => self.jobs.start(JOB_USER, JobSpec::new(work)).await?.job.id,
         };
         let unfinished = |problem: &str| {
             Error::unavailable(format!("{directory} {problem}; see the job {id} in `larder jobs`"))
         };
         let ended = self.filesystem.clock().timeout(WAIT_MAX, self.jobs.wait(&id)).await;
-        ended.ok_or_else(|| unfinished("is still being removed"))??;
-        match self.has_entries(directory).await? {
+        let report = ended.ok_or_else(|| unfinished("is still being removed"))??;
+        if let Some(error) = report.why.as_ref().or(report.counters.errors.first()) {
+            return Err(unfinished(&format!("cannot be removed: {}", error.why)));
+        }
+        match has_entries(&self.filesystem, directory).await? {
             true => Err(unfinished("still has files after its removal")),
             false => Ok(()),
         }
-    }
-
-    /// Returns whether the store has anything in a directory but its marker.
-    async fn has_entries(&self, directory: &Path) -> Result<bool> {
-        let request = ListRequest::for_directory(directory, ListStart::Beginning);
-        let request = ListRequest { now: true, ..request };
-        let page = self.filesystem.list(&Caller::larder(), request).await?.page;
-        let has_files = page.entries.iter().any(|it| it.key != directory.key);
-        Ok(has_files || !page.prefixes.is_empty() || page.next.is_some())
     }
 
     fn start_count(&self, paths: VolumePaths) -> Count {
@@ -138,7 +129,15 @@ impl VolumeProvisioner for Provisioner {
             if VolumeRecord::read(&self.filesystem, &record).await?.is_none() {
                 return Ok(());
             }
+            let queued = UploadScope::Prefix(&directory.mount, directory.key.as_str());
+            let uploaded = self.filesystem.recall(None, queued);
+            self.filesystem.clock().timeout(WAIT_MAX, uploaded).await.ok_or_else(|| {
+                Error::unavailable(format!(
+                    "{directory} has files that a node is still uploading; see `larder status`"
+                ))
+            })??;
             self.empty(&directory).await?;
+            optional(self.jobs.release_pins(&directory).await)?;
             self.filesystem.remove(&Grant::internal(), directory).await?;
             self.filesystem.remove(&Grant::internal(), record).await?;
             tracing::info!(path, "deleted a volume");
