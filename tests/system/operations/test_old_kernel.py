@@ -55,20 +55,21 @@ for round in 1 2; do
 done
 cat /var/lib/larder-mounts/*/output.log
 """
-# Another server is the object store.
-WITH_A_BUCKET = """
-cd /tmp; mkdir store
-larder --state /tmp/origin up --detach --mount bucket=file:///tmp/store --writable bucket --cache /tmp/a:64MiB \\
-    --s3 127.0.0.1:9000 --http 127.0.0.1:9001
-export LARDER_STATE=/tmp/state AWS_SHARED_CREDENTIALS_FILE=/tmp/origin/credentials AWS_REGION=us-east-1
+MINIO = (ROOT / ".tools/bin/minio").resolve()
+WITH_A_BUCKET = f"""
+cd /tmp; mkdir -p minio/bucket
+export LARDER_STATE=/tmp/state AWS_ACCESS_KEY_ID=larder-test AWS_SECRET_ACCESS_KEY=larder-test AWS_REGION=us-east-1
+MINIO_ROOT_USER=larder-test MINIO_ROOT_PASSWORD=larder-test MINIO_BROWSER=off MINIO_UPDATE=off MINIO_CI_CD=1 \\
+    setsid sh -c '{MINIO} server --address 127.0.0.1:9000 minio >minio.log 2>&1 &'
+for _ in $(seq 200); do wget -qO- http://127.0.0.1:9000/minio/health/cluster 2>/dev/null && break; sleep 1; done
 """
 # Changes arrive over S3, as they would from another node.
 CACHED_NAMES = WITH_A_BUCKET + """
-mkdir mnt; for name in file gone directory; do echo old >store/$name; done; echo newer >newer; seq 200000 >store/large
+mkdir mnt files; for name in file gone directory; do echo old >files/$name; done; echo newer >newer; seq 200000 >files/large
 larder up --detach --mount lake=s3://bucket --endpoint http://127.0.0.1:9000 --writable lake --fuse /tmp/mnt \\
     --cache /tmp/b:64MiB
 count() { wget -qO- http://127.0.0.1:9711/metrics | awk '/^larder_face_requests_total.*"'$1'"/ {n += $NF} END {print n + 0}'; }
-cd mnt/lake || exit; cat file gone directory; sleep 2; stat file gone directory >/dev/null
+larder cp -r ./files /lake; cd mnt/lake || exit; cat file gone directory; sleep 2; stat file gone directory >/dev/null
 before=$(count lookup); stat $(yes file gone directory | head -n 50) >/dev/null
 [ $(($(count lookup) - before)) -lt 10 ] && echo "names are cached"
 larder cp file:///tmp/newer /lake/file; echo "the file has $(stat -c %s file) bytes: $(cat file)"
@@ -76,7 +77,7 @@ larder rm /lake/gone; [ -e gone ] || echo "the removal shows"
 larder rm /lake/directory; larder cp file:///tmp/newer /lake/directory/child; sleep 10; echo "the child is $(cat directory/child)"
 md5sum large; before=$(count read); md5sum large; [ $(count read) = $before ] && echo "the pages are kept"
 echo -ne '\\0' | larder drop-names /tmp/mnt; md5sum large; [ $(count read) != $before ] && echo "the inode was dropped"
-echo written >new; echo "the mount is still $(cat /tmp/store/new)"
+echo written >new; echo "the mount is still $(larder cat /lake/new)"
 """
 GUARANTEES = WITH_A_BUCKET + """
 echo "a secret of the cluster that is long enough" >key
@@ -86,11 +87,12 @@ for n in 1 2; do
         --cluster-key key --peer-listen 127.0.0.1:910$n --join 127.0.0.1:9101 >/dev/null
 done
 sleep 10; one=/tmp/mnt1/lake two=/tmp/mnt2/lake
-echo x >$one/lock; flock $one/lock sh -c "flock -n $two/lock true || echo a lock excludes the other node"
-flock -n $two/lock echo "its release frees it"
+stored() { larder --state /tmp/state2 cat /lake/$1; }
+echo x >$one/lock; /usr/bin/flock $one/lock sh -c "/usr/bin/flock -n $two/lock true || echo a lock excludes the other node"
+/usr/bin/flock -w 10 $two/lock echo "its release frees it"
 for root in $one $two; do (for line in 1 2 3 4; do echo $root $line >>$root/log; done) & done; wait
-echo "the log has $(sort -u store/log | wc -l) lines"
-echo good >$one/last; sh -c "exec >$one/last; echo half; kill -9 \\$\\$"; sleep 3; echo "a killed rewrite leaves $(cat store/last)"
+echo "the log has $(stored log | sort -u | wc -l) lines"
+echo good >$one/last; sh -c "exec >$one/last; echo half; kill -9 \\$\\$"; sleep 3; echo "a killed rewrite leaves $(stored last)"
 echo job >$one/job; (mv $one/job $one/a && echo >>won) & (mv $two/job $two/b && echo >>won) & wait
 echo "$(wc -l <won) node renames a file"
 echo old >$one/name; sleep 2; cat $two/name; echo newer >$one/tmp; mv $one/tmp $one/name
@@ -131,7 +133,7 @@ def test_on_linux_6_1_restarts_keep_the_mount_and_a_crash_hangs_nobody(tmp_path)
 @ON_LINUX_6_1
 @pytest.mark.timeout(1000)
 def test_linux_6_1_caches_names_and_shows_each_change(tmp_path):
-    output = output_on_linux_6_1(tmp_path, CACHED_NAMES)
+    output = output_on_linux_6_1(tmp_path, CACHED_NAMES, MINIO)
     for line in ["names are cached", "the file has 6 bytes: newer", "the removal shows", "the child is newer", "the pages are kept",
                  "the inode was dropped", "the mount is still written"]:
         assert line in output, output
@@ -141,7 +143,7 @@ def test_linux_6_1_caches_names_and_shows_each_change(tmp_path):
 @ON_LINUX_6_1
 @pytest.mark.timeout(1000)
 def test_two_nodes_on_linux_6_1_keep_the_guarantees_of_the_mount(tmp_path):
-    output = output_on_linux_6_1(tmp_path, GUARANTEES)
+    output = output_on_linux_6_1(tmp_path, GUARANTEES, MINIO, "/usr/bin/flock")
     for line in ["a lock excludes the other node", "its release frees it", "the log has 8 lines", "a killed rewrite leaves good",
                  "1 node renames a file", "a replaced name has 6 bytes", "a running job shows its output"]:
         assert line in output, output
