@@ -12,15 +12,18 @@ from support.harness import until
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for bind mounts")
 
 
-@pytest.fixture(params=["directory", "bucket"])
-def node(request, tmp_path, origin, bucket):
+@pytest.fixture(params=["directory", "bucket", "versioned bucket"])
+def node(request, tmp_path, minio):
     """`stored()` returns the names of the store's files and volumes."""
     if request.param == "directory":
         made = Node(tmp_path)
         made.stored = lambda: sorted(str(it.relative_to(made.store)) for it in made.store.rglob("*") if it.is_file() or "pvc" in it.name)
     else:
-        made = Node(tmp_path, f"s3://{bucket}", {"AWS_ENDPOINT_URL": origin.url, **origin.environment()})
-        made.stored = lambda: sorted(it["Key"].rstrip("/") for it in origin.s3.list_objects_v2(Bucket=bucket).get("Contents", []))
+        bucket = minio.bucket()
+        if request.param == "versioned bucket":
+            minio.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        made = Node(tmp_path, f"s3://{bucket}", {"AWS_ENDPOINT_URL": minio.url, **minio.environment()})
+        made.stored = lambda: sorted(it["Key"].rstrip("/") for it in minio.s3.list_objects_v2(Bucket=bucket).get("Contents", []))
     with contextlib.closing(made):
         made.start()
         yield made

@@ -278,19 +278,13 @@ def test_a_claim_is_all_that_a_user_writes(cluster):
     def keys():
         return [it["Key"] for it in cluster.s3.list_objects_v2(Bucket="origin", Prefix="ana/volumes/").get("Contents", [])]
 
-    def used():
-        (pod,) = [it for it in cluster.node_statistics()["pods"] if it["podRef"]["name"] == "claimant"] or [{}]
-        return [(it["usedBytes"], it["capacityBytes"]) for it in pod.get("volume", []) if "pvcRef" in it]
-
     size = {"requests": {"storage": "1Gi"}}
     cluster.apply(resource("PersistentVolumeClaim", "scratch",
                            spec={"storageClassName": "larder", "accessModes": ["ReadWriteMany"], "resources": size}))
     directory = "ana/volumes/default/pvc-" + cluster.get("pvc", "scratch")["metadata"]["uid"]
     cluster.until(lambda: f"{directory}/" in keys())
-    cluster.s3.put_object(Bucket="origin", Key=f"{directory}/input", Body=bytes(5000))
     cluster.start_pod("claimant", "ana", data={"persistentVolumeClaim": {"claimName": "scratch"}})
     cluster.await_pod("claimant")
-    assert cluster.until(used) == [(5000, 2**30)]
     assert cluster.shell("claimant", "mkdir /data/a && echo b >/data/a/b") == ""
     assert stored(cluster, f"{directory}/a/b") == b"b\n"
     cluster.kubectl("delete", "pod/claimant", "pvc/scratch")

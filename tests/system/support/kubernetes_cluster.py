@@ -89,9 +89,6 @@ class Kubernetes:
         """Makes the image localhost/NAME:1 of a static program."""
         subprocess.run([SCRIPT, "import", self.directory, program(name)], check=True, capture_output=True, timeout=PATIENCE_S)
 
-    def node_statistics(self) -> Resource:
-        return json.loads(self.kubectl("get", "--raw", "/api/v1/nodes/node1/proxy/stats/summary"))
-
     def pods(self, component: str) -> list[Resource]:
         return self.get("pods", "-l", f"app.kubernetes.io/component={component}")["items"]
 

@@ -7,7 +7,7 @@ use larder_control::VolumeRequest;
 use larder_core::{Path, Result, TaskKind};
 use larder_jobs::{JobSpec, KeyLoad};
 
-use super::{JOB_USER, Volumes, has_entries};
+use super::{JOB_USER, Volumes};
 
 /// Pods that start within this time share one load.
 const LOAD_INTERVAL: Duration = Duration::from_secs(600);
@@ -30,9 +30,9 @@ impl Volumes {
     /// Loads `directory` in the background, unless it is empty or missing. A pod can do without
     /// that, so a failure is only logged.
     pub(super) fn start_load(&self, directory: Path, spec: JobSpec) {
-        let (filesystem, jobs) = (Arc::clone(&self.filesystem), self.jobs.clone());
+        let jobs = self.jobs.clone();
         TaskKind::Request.spawn(async move {
-            let started = match has_entries(&filesystem, &directory).await {
+            let started = match jobs.has_content(&directory).await {
                 Ok(true) => jobs.start_once(JOB_USER, spec, LOAD_INTERVAL).await,
                 checked => checked.map(drop),
             };

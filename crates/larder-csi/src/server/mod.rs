@@ -11,11 +11,10 @@ mod volume_records;
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
-use larder_client::{Caller, Filesystem, rights::Issuer};
+use larder_client::{Filesystem, rights::Issuer};
 use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
 use larder_core::{Error, ErrorKind, Path, Result, unblock};
 use larder_jobs::Jobs;
-use larder_protocol::wire::message::{ListRequest, ListStart};
 
 use key_mounts::mount_name;
 pub use key_mounts::{KeyMountParts, KeyMounts};
@@ -83,15 +82,6 @@ impl Volumes {
             authorized => authorized.map(drop),
         }
     }
-}
-
-/// Returns whether the store has anything in a directory but its marker.
-async fn has_entries(filesystem: &Filesystem, directory: &Path) -> Result<bool> {
-    let request = ListRequest::for_directory(directory, ListStart::Beginning);
-    let request = ListRequest { now: true, ..request };
-    let page = filesystem.list(&Caller::larder(), request).await?.page;
-    let has_files = page.entries.iter().any(|it| it.key != directory.key);
-    Ok(has_files || !page.prefixes.is_empty() || page.next.is_some())
 }
 
 fn choose(subject: &str, mut keys: BTreeSet<String>, wanted: Option<&str>) -> Result<String> {

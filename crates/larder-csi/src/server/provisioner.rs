@@ -16,7 +16,7 @@ use larder_protocol::wire::job::JobKind;
 use parking_lot::Mutex;
 
 use super::{
-    JOB_USER, has_entries,
+    JOB_USER,
     volume_records::{VolumePaths, VolumeRecord, write_file},
 };
 
@@ -50,7 +50,7 @@ impl Provisioner {
         let (filesystem, directory) = (&self.filesystem, &paths.directory);
         let record = match VolumeRecord::read(filesystem, &paths.record).await? {
             Some(record) => record,
-            None if has_entries(&self.filesystem, directory).await? => {
+            None if self.jobs.has_content(directory).await? => {
                 return Err(Error::already_exists(format!(
                     "{directory} has files that the driver did not create; create the claim again"
                 )));
@@ -71,7 +71,7 @@ impl Provisioner {
         let mut reports = self.jobs.reports().into_iter();
         let id = match reports.find(|it| it.job.work == work && !it.state.has_ended()) {
             Some(running) => running.job.id,
-            None if !has_entries(&self.filesystem, directory).await? => return Ok(()),
+            None if !self.jobs.has_content(directory).await? => return Ok(()),
             None => self.jobs.start(JOB_USER, JobSpec::new(work)).await?.job.id,
         };
         let unfinished = |problem: &str| {
@@ -82,7 +82,7 @@ impl Provisioner {
         if let Some(error) = report.why.as_ref().or(report.counters.errors.first()) {
             return Err(unfinished(&format!("cannot be removed: {}", error.why)));
         }
-        match has_entries(&self.filesystem, directory).await? {
+        match self.jobs.has_content(directory).await? {
             true => Err(unfinished("still has files after its removal")),
             false => Ok(()),
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use larder_client::{Caller, zone::Zone};
+use larder_client::{Caller, Grant, zone::Zone};
 use larder_core::{Error, Path, Result, StoreKind, UnixMillis};
 use larder_protocol::{
     mounts::MountRecord,
@@ -15,8 +15,8 @@ use larder_protocol::{
     },
 };
 
-use crate::state::pins::is_within;
 use crate::{JobSpec, Jobs, kinds::load::check_room, survey::Survey, task::context::user, zones};
+use crate::{location::directory::Location, state::pins::is_within};
 
 /// How long the members must stay the same before pinned data is loaded again.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
@@ -61,6 +61,13 @@ impl Jobs {
     /// is an estimate if the files are many.
     pub async fn directory_bytes(&self, caller: &Caller, path: &Path) -> Result<u64> {
         Ok(Survey::of(&self.0.filesystem, caller, path).await?.bytes() as u64)
+    }
+
+    /// Returns whether a job would find anything in `directory` but its marker. A listing of one
+    /// level can show more: in a versioned bucket, MinIO keeps the prefixes of removed files.
+    pub async fn has_content(&self, directory: &Path) -> Result<bool> {
+        let (name, caller) = (directory.to_string(), Grant::internal());
+        Location::open(&name, &self.0.filesystem, &caller, &self.0.seams)?.has_content("").await
     }
 
     /// Reports how much of a file or directory is cached, and what keeps it so.
