@@ -4,7 +4,10 @@
 //! `signer` signs with them. `chain` chooses their source, and `source` loads from
 //! it: through `sts`, `sso`, `process` or `imds`, whose requests pass through `transport`.
 //!
-//! `aws-config` would replace at most 1,400 lines, but add 43 crates of 320,000 lines to the build.
+//! `aws-config` 1.15 cannot do what earlier releases promise:
+//! - It has no IMDSv1, and runs a `credential_process` only in a shell, which the image lacks.
+//! - It fails if it cannot write a refreshed single sign-on token to the cache.
+//! - It does not trim a token file.
 
 mod chain;
 mod imds;
