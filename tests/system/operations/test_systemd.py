@@ -96,7 +96,7 @@ def test_the_mount_survives_all_but_a_stop(run):
 
 
 def test_an_upgrade_grants_what_shows_the_files_of_other_users(run):
-    run("""sed -i 's/ CAP_SYS_PTRACE$//' /usr/lib/systemd/system/larder-mount.service
+    run("""sed -i 's/ CAP_SYS_PTRACE//' /usr/lib/systemd/system/larder-mount.service
         systemctl daemon-reload; systemctl start larder-mount""")
     may_trace = lambda: int(run("grep CapEff /proc/$(systemctl show --value -p MainPID larder-mount)/status").split()[1], 16) >> 19 & 1
     assert not may_trace()
@@ -110,3 +110,15 @@ def test_the_ports_stay_open_without_a_mount(run):
     run("""systemctl start larder
         bash -ec 'until [ -e /run/done ]; do : </dev/tcp/127.0.0.1/9710; sleep 0.01; done' & client=$!
         systemctl restart larder; larder restart; touch /run/done; wait $client; test "$(larder cat /lake/a)" = hello""")
+
+
+def test_a_mount_unit_starts_and_stops_a_server_of_its_own(run):
+    run("""printf '[Mount]\\nWhat=file:///mnt/store\\nWhere=/mnt/data\\nType=larder\\nOptions=rw,allow_other\\n' >/run/units/mnt-data.mount
+        systemctl daemon-reload""")
+    for text in ["first", "second"]:
+        run(f"systemctl start mnt-data.mount; printf {text} >/mnt/data/b; systemctl daemon-reload")
+        assert run("cat /mnt/data/a /mnt/store/b") == f"hello{text}"
+        run("systemctl stop mnt-data.mount")
+        assert "/mnt/data" not in run("cat /proc/self/mountinfo")
+        until(lambda: "larder" not in run("cat /proc/[0-9]*/comm", check=False))
+        assert run("systemctl is-failed mnt-data.mount", check=False) == "inactive"
