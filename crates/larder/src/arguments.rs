@@ -65,12 +65,6 @@ pub(crate) enum Command {
     Reload,
     Restart(crate::commands::RestartArgs),
     Keep(crate::commands::KeepArgs),
-    /// Make an older kernel drop the names in the input. The server runs this.
-    #[command(hide = true)]
-    DropNames {
-        /// The server's mount point.
-        mountpoint: PathBuf,
-    },
     Csi(crate::commands::CsiArgs),
     /// Show whether all is well, on one screen.
     ///

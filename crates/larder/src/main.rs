@@ -47,9 +47,12 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let words = Vec::from_iter(std::env::args_os());
-    let outcome = match system_mount::unmount_arguments(&words) {
-        Some(arguments) => commands::unmount(arguments),
-        None => run(system_mount::translate(words.clone())),
+    let outcome = match (system_mount::unmount_arguments(&words), words.as_slice()) {
+        (Some(arguments), _) => commands::unmount(arguments),
+        (None, [_, word, mountpoint]) if word == "drop-names" => {
+            commands::drop_names::run(mountpoint.as_ref())
+        }
+        (None, _) => run(system_mount::translate(words.clone())),
     };
     let Err(failure) = outcome else { return Exit::Ok.code() };
     if !failure.message.is_empty() {

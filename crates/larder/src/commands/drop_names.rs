@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder drop-names`: the server's helper on kernels before Linux 6.18.
+//! `larder drop-names`: the server's helper on kernels before Linux 6.18. It is not for users, so
+//! the parser, the help and the completions do not know it.
 
 use std::{io, path::Path};
 
@@ -8,7 +9,7 @@ use crate::{
     machine::OpenDescriptors,
 };
 
-pub(super) fn run(mountpoint: &Path) -> CliResult {
+pub(crate) fn run(mountpoint: &Path) -> CliResult {
     // A server that has restarted may have passed on the FUSE device.
     OpenDescriptors::list().close_inherited();
     larder_fuse::drop_names(mountpoint, io::stdin().lock()).map_err(|error| {

@@ -16,7 +16,7 @@ mod csi;
 mod datasets;
 mod display;
 mod doctor;
-mod drop_names;
+pub(crate) mod drop_names;
 mod explain;
 mod failed_uploads;
 mod filter_warnings;
@@ -118,7 +118,6 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
         Command::Stop(it) => block_on(stop::run(&state()?, &it)),
         Command::Restart(it) => block_on(restart::run(&state()?, &it, format)),
         Command::Keep(it) => keep::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
-        Command::DropNames { mountpoint } => drop_names::run(&mountpoint),
         Command::Csi(it) => csi::run(everywhere.state.clone().map_or_else(state, Ok)?, it),
         Command::Doctor(it) => doctor::run(&everywhere, &it, sources, format),
         Command::Locks => block_on(locks::run(&state()?, format)),

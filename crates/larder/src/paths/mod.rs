@@ -76,7 +76,6 @@ pub(crate) fn resolve(
         | Command::Advise
         | Command::Restart(_)
         | Command::Keep(_)
-        | Command::DropNames { .. }
         | Command::Csi(_)
         | Command::Jobs(_)
         | Command::Cache(_)

@@ -64,9 +64,7 @@ pub(crate) fn select_server(
     sources: &ArgSources,
 ) -> CliResult {
     let selected = match (command, &global.state) {
-        (Command::Up(_) | Command::Keep(_) | Command::DropNames { .. } | Command::Csi(_), _) => {
-            None
-        }
+        (Command::Up(_) | Command::Keep(_) | Command::Csi(_), _) => None,
         (Command::Mount(it), _) if !it.is_change() => None,
         (Command::Stop(it), _) if let Some(directory) = &it.directory => {
             Some(state_of_mounted(directory).ok_or_else(|| not_mounted(directory))?)
