@@ -88,8 +88,14 @@ def test_a_snapshot_is_created_read_and_removed(package, node):
 
 
 def test_a_named_key_does_not_get_the_rights_of_the_control_socket(package, node):
-    access_key, secret_key = give(node, "ana", [allow("s3:*")]).values()
-    lake = package.Client(state=node.state, access_key=access_key, secret_key=secret_key)
-    for call in [lambda: lake.load("/lake"), lambda: lake.create_snapshot("/lake", "v2")]:
+    def client(name, action):
+        access_key, secret_key = give(node, name, [allow(action)]).values()
+        return package.Client(state=node.state, access_key=access_key, secret_key=secret_key)
+
+    lake, lister = client("ana", "s3:*"), client("bob", "s3:ListBucket")
+    for call in [lambda: lister.load("/lake"), lambda: lake.create_snapshot("/lake", "v2")]:
         with pytest.raises(PermissionError):
             call()
+    node.s3.put_object(Bucket="lake", Key="team/file", Body=b"x")
+    lake.load("/lake/team").wait()
+    node.cli("explain", "/lake/team", "--warm")
