@@ -116,7 +116,8 @@ impl Cluster {
     }
 
     async fn watch_silences(&self, expiry: &Expiry, keys: &ReplicatedKeyStore) {
-        let (clock, mut silences) = (&self.settings.clock, Silences::default());
+        let clock = &self.settings.clock;
+        let mut silences = Silences::default();
         loop {
             if expiry.is_cut_off(clock.now()) {
                 keys.rights().set_suspended(true);

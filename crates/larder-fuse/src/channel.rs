@@ -49,7 +49,7 @@ pub fn kernel_can_prune() -> bool {
     kernel_version::is_at_least(KERNEL_MIN)
 }
 
-/// Returns whether the kernel's version lets a change take back a name that it has cached.
+/// Returns whether the kernel is new enough for Larder to revoke a cached dentry.
 pub fn kernel_can_revoke_names() -> bool {
     kernel_version::is_at_least(REVOCATION_MIN)
 }

@@ -67,7 +67,7 @@ impl MountWatch {
         self.channel.upgrade()?.passthrough_disabled_reason()
     }
 
-    /// Returns whether a change can take back a name that the kernel has cached.
+    /// Returns whether Larder can revoke a cached dentry of this mount.
     pub fn can_revoke_names(&self) -> bool {
         self.channel.upgrade().is_some_and(|it| it.supports_prune() || it.supports_revalidation())
     }

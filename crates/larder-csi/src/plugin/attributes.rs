@@ -68,7 +68,7 @@ pub(super) fn is_reserved(name: &str) -> bool {
 }
 
 fn parse_pin_time(text: &str) -> Result<Duration, Status> {
-    let time = text.parse::<HumanDuration>().ok().map(|it| it.0);
+    let time = text.parse::<HumanDuration>().ok().map(|HumanDuration(time)| time);
     time.filter(|it| (Duration::from_secs(1)..=PIN_TIME_MAX).contains(it)).ok_or_else(|| {
         invalid("the volume attribute pin must be a time of at most 30 days, such as \"12h\"")
     })

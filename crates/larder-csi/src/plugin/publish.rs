@@ -86,9 +86,11 @@ impl Publisher {
             pin_seconds: attributes.pin.map(|it| it.as_secs()),
         };
         let source: VolumeSource = self.server.ask("/v1/volumes", &request).await?;
-        let (key, names) = (source.key.clone(), attributes.names.clone());
-        let (creates, options, target) =
-            (attributes.creates, volume.options, volume.target.clone());
+        let key = source.key.clone();
+        let names = attributes.names.clone();
+        let creates = attributes.creates;
+        let options = volume.options;
+        let target = volume.target.clone();
         let cloning = blocking(move || DetachedMount::of(&source, &names, creates, options));
         let mount =
             timeout(STEP_WAIT_MAX, cloning).await.map_err(|_| self.server.no_answer())??;

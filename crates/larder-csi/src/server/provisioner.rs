@@ -47,7 +47,8 @@ impl Provisioner {
     }
 
     async fn create_directory(&self, paths: &VolumePaths, capacity: u64) -> Result<VolumeRecord> {
-        let (filesystem, directory) = (&self.filesystem, &paths.directory);
+        let filesystem = &self.filesystem;
+        let directory = &paths.directory;
         let record = match VolumeRecord::read(filesystem, &paths.record).await? {
             Some(record) => record,
             None if self.jobs.has_content(directory).await? => {
@@ -89,7 +90,8 @@ impl Provisioner {
     }
 
     fn start_count(&self, paths: VolumePaths) -> Count {
-        let (filesystem, jobs) = (Arc::clone(&self.filesystem), self.jobs.clone());
+        let filesystem = Arc::clone(&self.filesystem);
+        let jobs = self.jobs.clone();
         let counting = TaskKind::Request.spawn(async move {
             let record = VolumeRecord::read(&filesystem, &paths.record).await?;
             let Some(VolumeRecord { capacity, .. }) = record else { return Ok(None) };

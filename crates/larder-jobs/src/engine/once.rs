@@ -20,7 +20,8 @@ impl Jobs {
     /// Starts a job, unless the same one is running or has begun within `interval`.
     /// Fails like [`Jobs::start`].
     pub async fn start_once(&self, uid: u32, spec: JobSpec, interval: Duration) -> Result<()> {
-        let (scheduler, clock) = (&self.0, self.0.clock());
+        let scheduler = &self.0;
+        let clock = scheduler.clock();
         let is_recent =
             |it: &JobReport| !it.state.has_ended() || clock.now().since(it.job.began) < interval;
         let rank = scheduler.live_peers().iter().map(|it| u32::from(*it < scheduler.id)).sum();

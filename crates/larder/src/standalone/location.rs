@@ -42,7 +42,7 @@ pub(crate) fn state_of_mounted(directory: &Path) -> Option<PathBuf> {
     state.exists().then_some(state)
 }
 
-/// Returns the name of the store that is mounted on `point`: that of the directory, if possible.
+/// Returns the mount name for the store at `point`: the directory's own name, if that is usable.
 ///
 /// A command takes `/NAME/…` for a Larder path. So the name differs from the first directory in
 /// `point`, unless both readings lead to the same file.

@@ -20,7 +20,8 @@ const UNMOUNT: &str = "umount.larder";
 /// The exit code of mount(8) and umount(8) for a failure. They give other meanings to Larder's.
 const FAILURE: u8 = 32;
 
-/// Turns the command line of a mount helper into that of `larder mount`. Leaves any other alone.
+/// Translates the arguments that mount(8) gives `mount.larder` into those of `larder mount`.
+/// Returns any other command line unchanged.
 pub(crate) fn translate(words: Vec<OsString>) -> Vec<OsString> {
     if !is_mount(&words) {
         return words;

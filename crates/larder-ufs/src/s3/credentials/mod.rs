@@ -4,7 +4,7 @@
 //! `signer` signs with them. `chain` chooses their source, and `source` loads from
 //! it: through `sts`, `sso`, `process` or `imds`, whose requests pass through `transport`.
 //!
-//! `aws-config` 1.15 cannot do what earlier releases promise:
+//! `aws-config` 1.15 is not used, because it lacks behaviour that users rely on:
 //! - It has no IMDSv1, and runs a `credential_process` only in a shell, which the image lacks.
 //! - It fails if it cannot write a refreshed single sign-on token to the cache.
 //! - It does not trim a token file.
