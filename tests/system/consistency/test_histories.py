@@ -175,3 +175,17 @@ def test_the_checker_allows_a_stale_read_only_of_an_unsaved_file_that_is_replace
     history.events = [Event(node, name, "lake/a", begin, end, wrote=1 + at) for at, (node, name, begin, end) in enumerate(writes)]
     history.events.append(Event(0, "read", "lake/a", 2, 4, error="ESTALE"))
     assert [reason for reason, _ in history.violations()] == ([] if is_allowed else ["ESTALE"])
+
+
+@pytest.mark.parametrize(("write", "reader", "is_allowed"), [
+    ((1, "rewrite", 3, 5), "read", True),
+    ((1, "rewrite", 1, 3), "stat", True),
+    ((1, "rewrite", 3, 5), "GET", False),
+    ((1, "rewrite", 0, 1), "read", False),
+    ((1, "PUT", 3, 5), "read", False),
+])
+def test_the_checker_allows_an_empty_file_only_on_a_mount_and_during_a_rewrite(write, reader, is_allowed):
+    node, name, begin, end = write
+    history = History(FRESHNESS_S)
+    history.events = [Event(node, name, "lake/a", begin, end, wrote=1), Event(0, reader, "lake/a", 2, 4, saw=0)]
+    assert bool(list(history.violations())) != is_allowed

@@ -88,6 +88,8 @@ class History:
             floor = (acknowledged if read.is_precondition else delivered).at(self.known_since(read))
             if current := [it for it in candidates if it.end >= floor]:
                 shown.append((read, current))
+            elif self.saw_truncation(read, writes):
+                continue
             elif not candidates:
                 yield "rule 1, a value that nobody wrote", read
             else:
@@ -116,13 +118,15 @@ class History:
         return min(due, limit)
 
     @staticmethod
+    def saw_truncation(read, writes):
+        """Whether `read` found the empty file of another node's rewrite. Only a mount shows it, as on NFS."""
+        return read.saw == 0 and read.name in ("read", "stat") and bool(rewrites_elsewhere(read, writes))
+
+    @staticmethod
     def lost_unsaved_file(read, writes):
         """Whether `read` may have opened another node's rewrite, which was then replaced or removed."""
-        def overlaps(write, begin):
-            return write.begin < read.end and begin < (write.end if write.error is None else write.begin + CATCH_UP_S)
-
-        rewrites = [it for it in writes if it.name == "rewrite" and it.node != read.node and overlaps(it, read.begin)]
-        return any(other is not it and overlaps(other, it.begin) for it in rewrites for other in writes)
+        rewrites = rewrites_elsewhere(read, writes)
+        return any(other is not it and runs_between(other, it.begin, read.end) for it in rewrites for other in writes)
 
     def is_excused(self, event, writes):
         """Whether the manual allows the error of `event`."""
@@ -166,6 +170,16 @@ class Floor:
 
     def at(self, time):
         return self.values[bisect.bisect_left(self.times, time)]
+
+
+def runs_between(write, begin, end):
+    """Whether `write` is in progress at some time between `begin` and `end`. A failed write has no end of its own."""
+    return write.begin < end and begin < (write.end if write.error is None else write.begin + CATCH_UP_S)
+
+
+def rewrites_elsewhere(read, writes):
+    """The rewrites that other nodes' mounts have in progress during `read`."""
+    return [it for it in writes if it.name == "rewrite" and it.node != read.node and runs_between(it, read.begin, read.end)]
 
 
 def grouped(items, key):
