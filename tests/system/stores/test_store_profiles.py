@@ -259,3 +259,14 @@ def test_a_denied_upload_stays_denied_although_each_load_gives_new_keys(site, tm
     larder.cli("mount", "add", "lake", "s3://lake", "--writable", "--set", "profile=process")
     file.write_text(json.dumps(keys | {"AccessKeyId": "second"}))
     assert code(larder.s3.put_object, Bucket="lake", Key="a", Body=bytes(2 << 20)) == "AccessDenied"
+
+
+def test_the_most_detailed_log_shows_no_token(site, tmp_path):
+    _, larder = site
+    (tmp_path / "token").write_text("secret-token\n")
+    larder.stop()
+    larder.environment["LARDER_LOG"] = "trace,larder=info"
+    larder.start()
+    for profile in ("over-web", "over-session"):
+        add(larder, profile)
+    assert "secret-" not in larder.log.read_text()

@@ -88,16 +88,16 @@ fn filter(level: &str) -> EnvFilter {
 /// s3s is silenced because it logs an error for every rejected request, which would let any client
 /// fill the disk. Rejections are counted in metrics instead.
 ///
-/// reqsign is silenced at every level, because it logs its credential providers along with their
-/// tokens. Larder logs reqsign's errors itself.
+/// reqsign and the AWS SDK are silenced at every level, because they log tokens: the first with its
+/// credential providers, the second with its requests. Larder logs their errors itself.
 fn directives(level: &str) -> String {
-    const SILENCE_REQSIGN: &str = "reqsign_core=off,reqsign_aws_core=off,reqsign_aws_v4=off,\
-                             reqsign_file_read_tokio=off";
+    const SILENCED: &str = "aws_=off,reqsign_core=off,reqsign_aws_core=off,reqsign_aws_v4=off,\
+                            reqsign_file_read_tokio=off";
     if level.contains(['=', ',']) {
-        return format!("{level},{SILENCE_REQSIGN}");
+        return format!("{level},{SILENCED}");
     }
     let libraries = if matches!(level, "off" | "error") { level } else { "warn" };
-    format!("{libraries},larder={level},s3s=off,{SILENCE_REQSIGN}")
+    format!("{libraries},larder={level},s3s=off,{SILENCED}")
 }
 
 #[cfg(test)]

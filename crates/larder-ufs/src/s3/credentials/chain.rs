@@ -3,7 +3,7 @@
 //! role, web identity, single sign-on, keys in the credentials file, `credential_process`, keys in
 //! the config file, container role, instance role.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use larder_core::{Error, Result};
 use reqsign_aws_v4::Credential;
@@ -20,9 +20,10 @@ use crate::{
 use super::{
     imds::ImdsProvider,
     process::ProcessProvider,
+    sdk::ServiceEndpoint,
     source::{Source, Sources},
     sso::SingleSignOn,
-    sts::{Role, Sts},
+    sts::Role,
     transport::CredentialTransport,
 };
 
@@ -45,6 +46,7 @@ struct ChainBuilder<'a> {
     files: &'a ProfileFiles,
     /// The mount's own profile. Its endpoints also serve the profiles that it refers to.
     selected: &'a Profile,
+    http: &'a HttpClient,
 }
 
 impl CredentialChain {
@@ -53,7 +55,7 @@ impl CredentialChain {
         files.credentials = settings.credentials_file.clone().or(files.credentials);
         let named = profile::selected_name(settings, environment);
         let selected = &Profile::read(named.unwrap_or("default"), &files);
-        let sources = ChainBuilder { settings, environment, files: &files, selected };
+        let sources = ChainBuilder { settings, environment, files: &files, selected, http: &http };
         // Treat empty variables as unset.
         let set = environment.variables().iter().filter(|(_, value)| !value.is_empty());
         let envs = set.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -63,7 +65,7 @@ impl CredentialChain {
             named: settings.credentials_file.clone().zip(Some(named.unwrap_or("default").into())),
             context: Context::new()
                 .with_file_read(TokioFileRead)
-                .with_http_send(CredentialTransport(http))
+                .with_http_send(CredentialTransport { http, imds: None })
                 .with_env(StaticEnv { home_dir: environment.home().cloned(), envs }),
         }
     }
@@ -91,7 +93,8 @@ impl CredentialChain {
 
 impl ChainBuilder<'_> {
     fn build(&self, named: Option<&str>) -> Vec<Source> {
-        let (name, profile) = (named.unwrap_or("default"), self.selected);
+        let name = named.unwrap_or("default");
+        let profile = self.selected;
         // The mount's explicit settings take precedence over the environment.
         if self.settings.credentials_file.is_some() {
             return vec![self.keys(name, ProfileKeys::from_credentials_file)];
@@ -117,8 +120,8 @@ impl ChainBuilder<'_> {
         let get = |variable, setting| {
             environment.and_then(|it| it.first(&[variable])).or(profile.get(setting))
         };
-        let (file, arn) =
-            (get("AWS_WEB_IDENTITY_TOKEN_FILE", TOKEN_FILE), get("AWS_ROLE_ARN", "role_arn"));
+        let file = get("AWS_WEB_IDENTITY_TOKEN_FILE", TOKEN_FILE);
+        let arn = get("AWS_ROLE_ARN", "role_arn");
         let web_identity = file.map(|file| {
             let half = "a web identity token file is set without AWS_ROLE_ARN or role_arn";
             let Some(arn) = arn else { return Source::Invalid(half.to_owned()) };
@@ -126,7 +129,9 @@ impl ChainBuilder<'_> {
             Source::WebIdentity(Role::new(self.sts(), arn, session), file.into())
         });
         let endpoint = |service: &str, region: &str| {
-            self.selected.service_url(self.environment, service, region, self.settings.variant)
+            let variant = self.settings.variant;
+            let url = self.selected.service_url(self.environment, service, region, variant);
+            ServiceEndpoint { url, region: region.to_owned() }
         };
         let sign_on = SingleSignOn::new(name, profile, self.environment, endpoint).transpose();
         let process = |line: &str| ProcessProvider { line: line.to_owned() };
@@ -180,15 +185,15 @@ impl ChainBuilder<'_> {
             }
         };
         let arn = profile.get("role_arn").unwrap_or_default();
-        let duration = profile.get("duration_seconds").filter(|it| it.parse::<u32>().is_ok());
-        let role = Role::new(self.sts(), arn, profile.get("role_session_name"))
-            .with("ExternalId", profile.get("external_id"))
-            .with("DurationSeconds", duration);
+        let seconds = profile.get("duration_seconds").and_then(|it| it.parse::<u32>().ok());
+        let mut role = Role::new(self.sts(), arn, profile.get("role_session_name"));
+        role.external_id = profile.get("external_id").map(str::to_owned);
+        role.session_length = seconds.map(|it| Duration::from_secs(it.into()));
         Source::Role(role, Sources::new(sources))
     }
 
     fn instance(&self) -> Source {
-        Source::Instance(ImdsProvider::new(self.selected, self.environment))
+        Source::Instance(ImdsProvider::new(self.selected, self.environment, self.http.clone()))
     }
 
     fn keys(&self, name: &str, read: ReadKeys) -> Source {
@@ -202,15 +207,17 @@ impl ChainBuilder<'_> {
         Source::Cli(ProcessProvider { line })
     }
 
-    fn sts(&self) -> Sts {
-        let (environment, settings) = (self.environment, self.settings);
+    fn sts(&self) -> ServiceEndpoint {
+        let Self { environment, settings, .. } = *self;
         let mode = self.selected.setting(environment, "sts_regional_endpoints");
         // Prefer the regional endpoint, which keeps working when the global one is unreachable.
         let region = match settings.region.as_deref() {
             Some(region) if mode != Some("legacy") || !profile::has_global_sts(region) => region,
             _ => profile::GLOBAL_REGION,
         };
-        Sts::new(self.selected.service_url(environment, "sts", region, settings.variant), region)
+        let url = self.selected.service_url(environment, "sts", region, settings.variant);
+        let signing_region = if region == profile::GLOBAL_REGION { "us-east-1" } else { region };
+        ServiceEndpoint { url, region: signing_region.to_owned() }
     }
 }
 

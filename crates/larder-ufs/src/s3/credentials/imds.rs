@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Instance role credentials from the EC2 instance metadata service (IMDS).
 //!
-//! Larder uses IMDSv2, and falls back to IMDSv1 if it gets no session token, because container
-//! proxies and older IMDS emulators only support IMDSv1. A container beyond the instance's hop
+//! `aws-config` speaks IMDSv2. If it gets no session token, Larder falls back to IMDSv1, which is
+//! all that container proxies and older emulators support. A container beyond the instance's hop
 //! limit also gets no token, and its fallback fails if the instance requires IMDSv2. That case has
 //! its own error message because it is hard to diagnose.
 //!
@@ -11,28 +11,47 @@
 
 use std::time::Duration;
 
+use aws_config::{
+    BehaviorVersion,
+    imds::{self, client::error::ImdsError},
+    provider_config::ProviderConfig,
+};
 use bytes::Bytes;
-use http::{Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header::CONTENT_LENGTH};
+use larder_core::{Error, Result};
 use reqsign_aws_v4::Credential;
-use reqsign_core::{Context, Error, ProvideCredential, Result, time::Timestamp};
+use reqsign_core::{Context, HttpSend, time::Timestamp};
 use serde::Deserialize;
 
-use super::transport::ImdsLimits;
-use crate::environment::Environment;
-use crate::profile::Profile;
+use super::{
+    sdk::{Connector, transport_error},
+    transport::{CredentialTransport, ImdsLimits, invalid_request, send},
+};
+use crate::{environment::Environment, http::StoreHttpClient as HttpClient, profile::Profile};
 
 const ADDRESS: &str = "http://169.254.169.254";
 const ADDRESS_IPV6: &str = "http://[fd00:ec2::254]";
 const ROLES: &str = "/latest/meta-data/iam/security-credentials/";
+/// The header with the lifetime of a session token, in its request and in the response.
+const TOKEN_TTL_HEADER: &str = "x-aws-ec2-metadata-token-ttl-seconds";
+const TOKEN_TTL: Duration = Duration::from_secs(300);
+/// The SDK's time limit, which lies above those of the transport.
+const SDK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How much longer expired credentials are used when the metadata service has no newer ones.
 const EXPIRY_EXTENSION: Duration = Duration::from_secs(600);
 
 /// Provides the credentials of the instance's IAM role.
-#[derive(Debug)]
 pub(super) struct ImdsProvider {
     address: String,
-    limits: ImdsLimits,
+    /// Sends requests with the limits that the profile sets for the metadata service.
+    context: Context,
     needs_token: bool,
+}
+
+/// The version of the protocol in which the service has responded.
+enum Protocol {
+    V2(imds::Client),
+    V1,
 }
 
 /// The credentials document of a role. See "Retrieve security credentials from instance metadata"
@@ -46,43 +65,96 @@ struct ImdsCredentials {
     expiration: String,
 }
 
-impl ProvideCredential for ImdsProvider {
-    type Credential = Credential;
+impl ImdsProvider {
+    pub(super) fn new(profile: &Profile, environment: &Environment, http: HttpClient) -> Self {
+        let get = |name| profile.setting(environment, name);
+        let number = |name| get(name).and_then(|it| it.parse().ok()).unwrap_or(1_u32).max(1);
+        let mode = get("ec2_metadata_service_endpoint_mode").unwrap_or_default();
+        let usual = if mode.eq_ignore_ascii_case("ipv6") { ADDRESS_IPV6 } else { ADDRESS };
+        let address = get("ec2_metadata_service_endpoint").unwrap_or(usual).trim_end_matches('/');
+        let timeout = Duration::from_secs(number("metadata_service_timeout").into());
+        let limits = ImdsLimits { timeout, attempts: number("metadata_service_num_attempts") };
+        let transport = ImdsTransport(CredentialTransport { http, imds: Some(limits) });
+        Self {
+            address: address.to_owned(),
+            context: Context::new().with_http_send(transport),
+            needs_token: is_true(get("ec2_metadata_v1_disabled")),
+        }
+    }
 
-    async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
-        if is_true(context.env_var("AWS_EC2_METADATA_DISABLED").as_deref()) {
+    /// Returns `None` if the service does not respond or names no role: the machine then has no
+    /// instance role.
+    pub(super) async fn load(&self, environment: &Context) -> Result<Option<Credential>> {
+        if is_true(environment.env_var("AWS_EC2_METADATA_DISABLED").as_deref()) {
             return Ok(None);
         }
-        let token = self.token(context).await;
-        if token.is_none() && self.needs_token {
-            return Ok(None);
+        let client = self.client()?;
+        let (protocol, role) = match client.get(ROLES).await {
+            Err(ImdsError::FailedToLoadToken(_)) if !self.needs_token => {
+                (Protocol::V1, self.role_without_token().await?)
+            }
+            reply => (Protocol::V2(client), reply.map(String::from).unwrap_or_default()),
+        };
+        match role.trim() {
+            "" => Ok(None),
+            role => self.credentials_of(role, &protocol).await?.credential().map(Some),
         }
-        // If the service does not respond or names no role, assume that this machine has no
-        // instance role.
-        let Ok(reply) = self.get(context, "", token.as_deref()).await else { return Ok(None) };
-        if reply.status() == StatusCode::UNAUTHORIZED && token.is_none() {
-            return Err(Error::config_invalid(
+    }
+
+    fn client(&self) -> Result<imds::Client> {
+        let config = ProviderConfig::empty()
+            .with_behavior_version(Some(BehaviorVersion::latest()))
+            .with_http_client(Connector(self.context.clone()))
+            .with_sleep_impl(aws_smithy_async::rt::sleep::TokioSleep::new());
+        let builder = imds::Client::builder().endpoint(&self.address).map_err(invalid_request)?;
+        Ok(builder
+            .configure(&config)
+            .token_ttl(TOKEN_TTL)
+            .max_attempts(1)
+            .operation_timeout(SDK_TIMEOUT)
+            .operation_attempt_timeout(SDK_TIMEOUT)
+            .build())
+    }
+
+    /// Asks for the role's name with IMDSv1. Returns an empty name if there is no role.
+    async fn role_without_token(&self) -> Result<String> {
+        let Ok(reply) = send(&self.context, self.request(ROLES)?).await else {
+            return Ok(String::new());
+        };
+        match reply.status() {
+            StatusCode::OK => Ok(String::from_utf8_lossy(reply.body()).into_owned()),
+            StatusCode::UNAUTHORIZED => Err(Error::denied(
                 "the instance requires an IMDSv2 token, but the token response does not reach \
                  the container; set the instance's HttpPutResponseHopLimit to 2",
-            ));
+            )),
+            _ => Ok(String::new()),
         }
-        let role = String::from_utf8_lossy(reply.body()).trim().to_owned();
-        if reply.status() != StatusCode::OK || role.is_empty() {
-            return Ok(None);
-        }
-        let reply = self.get(context, &role, token.as_deref()).await?;
-        let document: ImdsCredentials = serde_json::from_slice(reply.body()).map_err(|_| {
-            let code = reply.status();
-            Error::unexpected(format!("no credentials for the role {role} ({code})"))
-                .set_retryable(true)
-        })?;
-        document.credential().map(Some)
+    }
+
+    async fn credentials_of(&self, role: &str, protocol: &Protocol) -> Result<ImdsCredentials> {
+        let path = format!("{ROLES}{role}");
+        // This also rejects a name that is no valid path, on which the SDK would panic.
+        let request = self.request(&path)?;
+        let missing = || Error::unavailable(format!("no credentials for the role {role}"));
+        let document = match protocol {
+            Protocol::V1 => send(&self.context, request).await?.into_body(),
+            Protocol::V2(client) => match client.get(path).await {
+                Ok(text) => String::from(text).into(),
+                Err(error) => return Err(transport_error(&error).unwrap_or_else(missing)),
+            },
+        };
+        serde_json::from_slice(&document).map_err(|_| missing())
+    }
+
+    fn request(&self, path: &str) -> Result<Request<Bytes>> {
+        Request::get(format!("{}{path}", self.address)).body(Bytes::new()).map_err(invalid_request)
     }
 }
 
 impl ImdsCredentials {
     fn credential(self) -> Result<Credential> {
-        let mut end: Timestamp = self.expiration.parse()?;
+        let invalid = |_| Error::denied("the Expiration field is not a valid timestamp");
+        let mut end: Timestamp = self.expiration.parse().map_err(invalid)?;
         let now = Timestamp::now();
         if end <= now {
             tracing::warn!("instance credentials have expired and no newer ones are available yet");
@@ -97,49 +169,28 @@ impl ImdsCredentials {
     }
 }
 
-fn is_true(value: Option<&str>) -> bool {
-    value.is_some_and(|it| it.eq_ignore_ascii_case("true"))
+/// Lets the SDK get a session token from emulators of the service too. Some of those need the
+/// length of the empty request, or do not repeat the token's lifetime in their response.
+#[derive(Debug)]
+struct ImdsTransport(CredentialTransport);
+
+impl HttpSend for ImdsTransport {
+    async fn http_send(
+        &self,
+        mut request: Request<Bytes>,
+    ) -> reqsign_core::Result<Response<Bytes>> {
+        if request.method() != Method::PUT {
+            return self.0.http_send(request).await;
+        }
+        request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(0));
+        let mut reply = self.0.http_send(request).await?;
+        if reply.status() == StatusCode::OK {
+            reply.headers_mut().entry(TOKEN_TTL_HEADER).or_insert(TOKEN_TTL.as_secs().into());
+        }
+        Ok(reply)
+    }
 }
 
-impl ImdsProvider {
-    pub(super) fn new(profile: &Profile, environment: &Environment) -> Self {
-        let get = |name| profile.setting(environment, name);
-        let number = |name| get(name).and_then(|it| it.parse().ok()).unwrap_or(1_u32).max(1);
-        let mode = get("ec2_metadata_service_endpoint_mode").unwrap_or_default();
-        let usual = if mode.eq_ignore_ascii_case("ipv6") { ADDRESS_IPV6 } else { ADDRESS };
-        let address = get("ec2_metadata_service_endpoint").unwrap_or(usual).trim_end_matches('/');
-        let timeout = Duration::from_secs(number("metadata_service_timeout").into());
-        let limits = ImdsLimits { timeout, attempts: number("metadata_service_num_attempts") };
-        let needs_token = is_true(get("ec2_metadata_v1_disabled"));
-        Self { address: address.to_owned(), limits, needs_token }
-    }
-
-    /// Fetches an IMDSv2 session token, or returns `None` if none is available.
-    async fn token(&self, context: &Context) -> Option<String> {
-        let request = Request::builder()
-            .extension(self.limits)
-            .method(Method::PUT)
-            .uri(format!("{}/latest/api/token", self.address))
-            .header("content-length", "0")
-            .header("x-aws-ec2-metadata-token-ttl-seconds", "300")
-            .body(Bytes::new());
-        let reply = context.http_send(request.ok()?).await.ok()?;
-        let is_given = reply.status() == StatusCode::OK;
-        is_given.then(|| String::from_utf8_lossy(reply.body()).into_owned())
-    }
-
-    async fn get(
-        &self,
-        context: &Context,
-        role: &str,
-        token: Option<&str>,
-    ) -> Result<http::Response<Bytes>> {
-        let mut request =
-            Request::builder().extension(self.limits).uri(format!("{}{ROLES}{role}", self.address));
-        if let Some(token) = token {
-            request = request.header("x-aws-ec2-metadata-token", token);
-        }
-        let wrong = |_| Error::config_invalid("invalid instance metadata service address");
-        context.http_send(request.body(Bytes::new()).map_err(wrong)?).await
-    }
+fn is_true(value: Option<&str>) -> bool {
+    value.is_some_and(|it| it.eq_ignore_ascii_case("true"))
 }

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! AWS credentials, found as the AWS CLI finds them.
 //!
-//! `signer` signs with them. `chain` chooses their source, and `source` loads from
-//! it: through `sts`, `sso`, `process` or `imds`, whose requests pass through `transport`.
+//! `signer` signs with them. `chain` chooses their source, and `source` loads from it: through
+//! `sts`, `sso`, `imds` or `process`. The first three call AWS with `aws-config` and the clients of
+//! the AWS SDK, which `sdk` configures to send their requests through `transport`.
 //!
-//! `aws-config` 1.15 is not used, because it lacks behaviour that users rely on:
+//! The default chain of `aws-config` 1.15 is not used, because it differs from botocore's:
+//! - It reads the process's environment, while each mount has a profile and files of its own.
 //! - It has no IMDSv1, and runs a `credential_process` only in a shell, which the image lacks.
 //! - It fails if it cannot write a refreshed single sign-on token to the cache.
 //! - It does not trim a token file.
@@ -12,6 +14,7 @@
 mod chain;
 mod imds;
 mod process;
+mod sdk;
 mod signer;
 mod source;
 mod sso;

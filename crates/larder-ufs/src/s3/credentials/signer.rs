@@ -88,7 +88,7 @@ async fn sign_as(keys: &Credentials, parts: &mut Parts, scope: (&str, &str)) -> 
     sign(&credential, parts, scope).await
 }
 
-pub(super) async fn sign(
+async fn sign(
     credential: &Credential,
     parts: &mut Parts,
     (service, region): (&str, &str),

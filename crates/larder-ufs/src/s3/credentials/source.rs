@@ -86,7 +86,7 @@ impl Source {
             Self::Environment => from_environment(context),
             Self::Keys { profile, files, read } => read_keys(profile, files, *read).await,
             Self::Role(role, sources) => match sources.load(context).await? {
-                Some(keys) => role.assume(context, &keys).await.map(Some),
+                Some(keys) => Box::pin(role.assume(context, keys)).await.map(Some),
                 None => Err(Error::denied("its source_profile or credential_source has none")),
             },
             Self::WebIdentity(role, file) => role.assume_with_token(context, file).await.map(Some),
@@ -97,7 +97,7 @@ impl Source {
                 Error::denied(format!("{cause}; log in by running `{line}` as this user"))
             }),
             Self::Container => provide(&ECSCredentialProvider::new(), context).await,
-            Self::Instance(service) => provide(service, context).await,
+            Self::Instance(service) => Box::pin(service.load(context)).await,
             Self::Invalid(reason) => Err(Error::denied(reason)),
         };
         loaded.map_err(|error| {

@@ -4,46 +4,49 @@
 //! The token of an `sso_session` is refreshed before it expires. A refresh may void the previous
 //! refresh token, so the result is written to the cache, where the AWS CLI finds it too.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, path::PathBuf, time::Duration};
 
-use bytes::Bytes;
-use http::{Request, StatusCode, header::CONTENT_TYPE};
+use aws_sdk_sso::types::RoleCredentials;
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::{Error, Result};
 use reqsign_aws_v4::Credential;
 use reqsign_core::{Context, hash::hex_sha1, time::Timestamp};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::Mutex;
-use url::form_urlencoded::Serializer;
 
 use crate::{environment::Environment, profile::Profile};
 
-use super::transport::{invalid_request, send};
+use super::sdk::{ServiceEndpoint, transport_error};
 
+/// The status with which the portal rejects a token.
+const UNAUTHORIZED: u16 = 401;
 /// How long before its expiry a token is refreshed.
 const REFRESH_BEFORE: Duration = Duration::from_secs(900);
 
 /// The tokens that this process has refreshed, for a cache that is read-only. The lock keeps mounts
 /// that share a session from refreshing it at the same time.
-static REFRESHED: Mutex<Vec<(PathBuf, Value)>> = Mutex::const_new(Vec::new());
+static REFRESHED: Mutex<BTreeMap<PathBuf, Value>> = Mutex::const_new(BTreeMap::new());
 
 /// The single sign-on settings of a profile.
 pub(super) struct SingleSignOn {
     profile: String,
+    account_id: String,
+    role_name: String,
     cache_file: PathBuf,
-    credentials_url: String,
-    /// Unset for a profile without `sso_session`, whose token cannot be refreshed.
-    refresh_url: Option<String>,
+    /// The service that exchanges a token for credentials.
+    portal: ServiceEndpoint,
+    /// The service that refreshes a token. Unset for a profile without `sso_session`.
+    oidc: Option<ServiceEndpoint>,
 }
 
 impl SingleSignOn {
-    /// Returns `None` if the profile does not use single sign-on. `endpoint` returns the URL of a
-    /// service in a region.
+    /// Returns `None` if the profile does not use single sign-on. `endpoint` locates a service in
+    /// a region.
     pub(super) fn new(
         name: &str,
         profile: &Profile,
         environment: &Environment,
-        endpoint: impl Fn(&str, &str) -> String,
+        endpoint: impl Fn(&str, &str) -> ServiceEndpoint,
     ) -> Result<Option<Self>, String> {
         if profile.get("sso_account_id").or(profile.get("sso_role_name")).is_none() {
             return Ok(None);
@@ -52,44 +55,34 @@ impl SingleSignOn {
             let missing = || format!("'{name}' has no {setting}; run `aws configure sso`");
             profile.sso_setting(setting).ok_or_else(missing)
         };
-        let (session, region) = (profile.get("sso_session"), get("sso_region")?);
+        let session = profile.get("sso_session");
+        let region = get("sso_region")?;
         let file = hex_sha1(session.unwrap_or(get("sso_start_url")?).as_bytes());
         let home = environment.home().ok_or("single sign-on needs a home directory; set HOME")?;
-        let query = Serializer::new(String::new())
-            .append_pair("role_name", get("sso_role_name")?)
-            .append_pair("account_id", get("sso_account_id")?)
-            .finish();
         Ok(Some(Self {
             profile: name.to_owned(),
+            role_name: get("sso_role_name")?.to_owned(),
+            account_id: get("sso_account_id")?.to_owned(),
             cache_file: home.join(format!(".aws/sso/cache/{file}.json")),
-            credentials_url: format!("{}/federation/credentials?{query}", endpoint("sso", region)),
-            refresh_url: session.map(|_| format!("{}/token", endpoint("sso_oidc", region))),
+            portal: endpoint("sso", region),
+            oidc: session.map(|_| endpoint("sso_oidc", region)),
         }))
     }
 
     pub(super) async fn load(&self, context: &Context) -> Result<Credential> {
         let token = self.token(context).await?;
-        let request = Request::get(&self.credentials_url)
-            .header("x-amz-sso_bearer_token", token["accessToken"].as_str().unwrap_or_default());
-        let reply = send(context, request.body(Bytes::new()).map_err(invalid_request)?).await?;
-        if reply.status() == StatusCode::UNAUTHORIZED {
-            return Err(self.needs_login());
-        }
-        let document: Value = serde_json::from_slice(reply.body()).unwrap_or_default();
-        let keys = &document["roleCredentials"];
-        let text = |name| keys[name].as_str().map(str::to_owned);
-        let credential = || {
-            Some(Credential {
-                access_key_id: text("accessKeyId")?,
-                secret_access_key: text("secretAccessKey")?,
-                session_token: Some(text("sessionToken")?),
-                expires_in: Some(Timestamp::from_millisecond(keys["expiration"].as_i64()?).ok()?),
+        let request = aws_sdk_sso::Client::new(&self.portal.sdk_config(context))
+            .get_role_credentials()
+            .account_id(&self.account_id)
+            .role_name(&self.role_name)
+            .set_access_token(text(&token, "accessToken"));
+        let reply = Box::pin(request.send()).await.map_err(|error| {
+            transport_error(&error).unwrap_or_else(|| match error.raw_response() {
+                Some(reply) if reply.status().as_u16() != UNAUTHORIZED => no_role(reply.status()),
+                _ => self.needs_login(),
             })
-        };
-        credential().ok_or_else(|| {
-            let status = reply.status();
-            Error::denied(format!("{status}; check the profile's sso_account_id and sso_role_name"))
-        })
+        })?;
+        reply.role_credentials.and_then(credential).ok_or_else(|| no_role("no credentials"))
     }
 
     /// Returns the cache entry of a token that has not expired.
@@ -97,7 +90,7 @@ impl SingleSignOn {
         let mut refreshed = REFRESHED.lock().await;
         let cached = tokio::fs::read(&self.cache_file).await.map_err(|_| self.needs_login())?;
         let cached: Value = serde_json::from_slice(&cached).unwrap_or_default();
-        let own = refreshed.iter().filter(|it| it.0 == self.cache_file).map(|it| &it.1);
+        let own = refreshed.get(&self.cache_file).into_iter();
         let token = own.chain([&cached]).max_by_key(|it| expiry(it)).unwrap_or(&cached).clone();
         let is_valid_for = |time| expiry(&token) > Some(Timestamp::now() + time);
         if is_valid_for(REFRESH_BEFORE) {
@@ -107,9 +100,9 @@ impl SingleSignOn {
             Err(_) if is_valid_for(Duration::ZERO) => return Ok(token),
             new => new?,
         };
-        refreshed.retain(|it| it.0 != self.cache_file);
-        refreshed.push((self.cache_file.clone(), new.clone()));
-        let (file, text) = (self.cache_file.clone(), new.to_string());
+        refreshed.insert(self.cache_file.clone(), new.clone());
+        let file = self.cache_file.clone();
+        let text = new.to_string();
         let temporary = file.with_extension(std::process::id().to_string());
         let save = move || {
             AtomicFile::new(&file, Durability::SyncFile)
@@ -123,23 +116,27 @@ impl SingleSignOn {
         Ok(new)
     }
 
+    /// Returns the cache entry that replaces `token`.
     async fn refresh(&self, context: &Context, token: &Value) -> Result<Value> {
-        let url = self.refresh_url.as_ref().filter(|_| token["refreshToken"].is_string());
-        let mut body = json!({"grantType": "refresh_token"});
-        for name in ["clientId", "clientSecret", "refreshToken"] {
-            body[name] = token[name].clone();
-        }
-        let request = Request::post(url.ok_or_else(|| self.needs_login())?)
-            .header(CONTENT_TYPE, "application/json")
-            .body(Bytes::from(body.to_string()));
-        let reply = send(context, request.map_err(invalid_request)?).await?;
-        let reply: Value = serde_json::from_slice(reply.body()).unwrap_or_default();
-        let seconds = reply["expiresIn"].as_u64().and_then(|it| u32::try_from(it).ok());
-        let lifetime = Duration::from_secs(seconds.ok_or_else(|| self.needs_login())?.into());
+        let oidc = self.oidc.as_ref().ok_or_else(|| self.needs_login())?;
+        let refresh_token = text(token, "refreshToken").ok_or_else(|| self.needs_login())?;
+        let request = aws_sdk_ssooidc::Client::new(&oidc.sdk_config(context))
+            .create_token()
+            .grant_type("refresh_token")
+            .refresh_token(refresh_token)
+            .set_client_id(text(token, "clientId"))
+            .set_client_secret(text(token, "clientSecret"));
+        let reply = Box::pin(request.send())
+            .await
+            .map_err(|error| transport_error(&error).unwrap_or_else(|| self.needs_login()))?;
+        let access_token = reply.access_token.ok_or_else(|| self.needs_login())?;
+        let seconds = u64::try_from(reply.expires_in).map_err(|_| self.needs_login())?;
+        let expiry = Timestamp::now() + Duration::from_secs(seconds);
         let mut new = token.clone();
-        new["expiresAt"] = (Timestamp::now() + lifetime).format_rfc3339_zulu().into();
-        for name in ["accessToken", "refreshToken"].into_iter().filter(|it| reply[it].is_string()) {
-            new[name] = reply[name].clone();
+        new["accessToken"] = access_token.into();
+        new["expiresAt"] = expiry.format_rfc3339_zulu().into();
+        if let Some(refresh_token) = reply.refresh_token {
+            new["refreshToken"] = refresh_token.into();
         }
         Ok(new)
     }
@@ -150,6 +147,24 @@ impl SingleSignOn {
             "no valid session; run `aws sso login --profile {profile}` as this user"
         ))
     }
+}
+
+fn credential(keys: RoleCredentials) -> Option<Credential> {
+    Some(Credential {
+        access_key_id: keys.access_key_id?,
+        secret_access_key: keys.secret_access_key?,
+        session_token: Some(keys.session_token?),
+        expires_in: Some(Timestamp::from_millisecond(keys.expiration).ok()?),
+    })
+}
+
+fn no_role(cause: impl Display) -> Error {
+    Error::denied(format!("{cause}; check the profile's sso_account_id and sso_role_name"))
+}
+
+/// Returns a text field of a cache entry.
+fn text(token: &Value, name: &str) -> Option<String> {
+    token[name].as_str().map(str::to_owned)
 }
 
 fn expiry(token: &Value) -> Option<Timestamp> {
