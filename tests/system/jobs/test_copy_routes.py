@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """A copy arrives with its tags by every route, whether or not the store makes it."""
 
+import io
 import json
 import os
 import shutil
 import stat
 
 import pytest
+from boto3.s3.transfer import TransferConfig
 from support.harness import FULL
 from support.relay import Relay, error
 from support.servers import Lake
@@ -172,4 +174,25 @@ def test_a_destination_that_cannot_be_read_is_replaced_or_trusted_by_its_time(mi
     relay.intercept = archive
     lake.start(environment={"AWS_ENDPOINT_URL": relay.url}).cli("sync", f"file://{photos}", "/lake/backup")
     assert [it.key for it in relay.answered if it.command == "PUT" and it.key.startswith("backup/")] == ["backup/small"]
+    assert lake.stored("backup/") == files
+
+
+@pytest.mark.parametrize("part_mib", [5, 8])
+def test_an_archive_that_another_tool_has_uploaded_in_parts_is_recognized_by_its_etag(minio, relay, larder_on, tmp_path, part_mib):
+    (films := tmp_path / "films").mkdir()
+    lake = Lake(minio, larder_on)
+    content = os.urandom(10 << 20)
+    files = {"same": content, "edited": content[:6 << 20] + b"edit" + content[(6 << 20) + 4:]}
+    for name, local in files.items():
+        (films / name).write_bytes(local)
+        parts = TransferConfig(multipart_threshold=1, multipart_chunksize=part_mib << 20)
+        minio.s3.upload_fileobj(io.BytesIO(content), lake.bucket, f"backup/{name}", Config=parts)
+
+    def archive(request):
+        is_read = request.command == "GET" and request.key.startswith("backup/") and not request.query
+        return error(403, "InvalidObjectState") if is_read else None
+
+    relay.intercept = archive
+    lake.start(environment={"AWS_ENDPOINT_URL": relay.url}).cli("sync", f"file://{films}", "/lake/backup")
+    assert {it.key for it in relay.answered if it.command == "PUT" and it.key.startswith("backup/")} == {"backup/edited"}
     assert lake.stored("backup/") == files

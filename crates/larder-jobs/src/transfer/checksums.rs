@@ -28,20 +28,28 @@ pub(crate) fn agree(one: &FileStatus, other: &FileStatus) -> Option<bool> {
     KINDS.iter().find_map(|kind| Some(reported(one, kind)?.eq(reported(other, kind)?)))
 }
 
-fn reported<'a>(status: &'a FileStatus, kind: &str) -> Option<&'a str> {
+/// Returns whether an object's ETag derives from its content. With most encryption, it does not.
+pub(super) fn has_plain_etag(status: &FileStatus) -> bool {
+    status.attributes.is_some()
+        && header(status, "x-amz-server-side-encryption").is_none_or(|it| it == "AES256")
+        && header(status, "x-amz-server-side-encryption-customer-algorithm").is_none()
+}
+
+fn header<'a>(status: &'a FileStatus, wanted: &str) -> Option<&'a str> {
     let headers = &status.attributes.as_ref()?.passed_on;
-    let header = |name: &str| headers.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
+    headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+}
+
+fn reported<'a>(status: &'a FileStatus, kind: &str) -> Option<&'a str> {
     if kind == "md5" {
-        let is_plain = header("x-amz-server-side-encryption").is_none_or(|it| it == "AES256")
-            && header("x-amz-server-side-encryption-customer-algorithm").is_none();
-        return Some(status.version.as_str()).filter(|tag| is_plain && is_md5(tag));
+        return Some(status.version.as_str()).filter(|tag| has_plain_etag(status) && is_md5(tag));
     }
     // Use only full-object checksums, because a composite checksum depends on the part boundaries.
-    let is_whole = match header("x-amz-checksum-type") {
+    let is_whole = match header(status, "x-amz-checksum-type") {
         Some(kind) => kind == "FULL_OBJECT",
         None => !status.version.as_str().contains('-'),
     };
-    header(&format!("x-amz-checksum-{kind}")).filter(|sum| is_whole && !sum.contains('-'))
+    header(status, &format!("x-amz-checksum-{kind}")).filter(|sum| is_whole && !sum.contains('-'))
 }
 
 /// Computes a checksum and compares it with the one reported by the store.

@@ -10,7 +10,10 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::{
     location::directory::{Entry, Location},
     task::file_task::{SourceUse, Task, counted},
-    transfer::checksums::{self, ChecksumVerifier},
+    transfer::{
+        checksums::{self, ChecksumVerifier},
+        multipart_etag::MultipartEtagVerifier,
+    },
 };
 
 /// Up to this size, reading a file costs no more than requesting its checksums.
@@ -140,6 +143,21 @@ pub(crate) async fn has_checksum(
     read_and_verify(task.throttled(location.read(file).await?), Some(verifier))
         .await
         .map(|it| it == Some(true))
+}
+
+/// Returns whether a file has the multipart ETag that `verifier` expects.
+pub(super) async fn has_multipart_etag(
+    task: &Task,
+    location: &Location,
+    file: &Entry,
+    mut verifier: MultipartEtagVerifier,
+) -> Result<bool> {
+    let _permit = task.acquire_permit().await;
+    let mut body = task.throttled(location.read(file).await?).body;
+    while let Some(bytes) = body.try_next().await? {
+        verifier.update(&bytes);
+    }
+    Ok(verifier.verify())
 }
 
 /// Reads an entire file. Returns whether it matches the expected checksum, or `None` without one.

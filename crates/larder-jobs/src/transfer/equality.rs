@@ -14,8 +14,9 @@ use crate::{
     state::ledger::{VersionDigest, confirms, presumed_digest},
     transfer::{
         checksums::{self, ChecksumVerifier},
-        compare::{has_checksum, same_bytes, same_ends},
+        compare::{has_checksum, has_multipart_etag, same_bytes, same_ends},
         copier::{Copier, MatchPolicy},
+        multipart_etag::MultipartEtagVerifier,
     },
 };
 
@@ -38,6 +39,36 @@ pub(crate) enum MatchResult {
     FoundSame,
     /// The files match by timestamp and sampled content, which is sufficient only for `sync`.
     Presumed,
+}
+
+/// A source file and the existing file at its destination.
+struct Pair<'a> {
+    source: Side<'a>,
+    copy: Side<'a>,
+    /// The versions that the ledger has recorded.
+    known: Option<VersionDigest>,
+    /// Whether equal dates are not enough.
+    must_read: bool,
+}
+
+/// One file of a [`Pair`].
+#[derive(Clone, Copy)]
+struct Side<'a> {
+    location: &'a Location,
+    /// The file as it was listed.
+    file: &'a Entry,
+    /// Its status with all attributes.
+    full: &'a FileStatus,
+}
+
+impl<'a> Pair<'a> {
+    /// Returns a file in a local directory, which is cheap to read, with the verifier that `of`
+    /// makes from the other file's status.
+    fn verifiable_side<V>(&self, of: fn(&FileStatus) -> Option<V>) -> Option<(Side<'a>, V)> {
+        let sides = [(self.source, self.copy), (self.copy, self.source)];
+        let mut local = sides.into_iter().filter(|(side, _)| side.location.is_directory());
+        local.find_map(|(side, other)| Some((side, of(other.full)?)))
+    }
 }
 
 impl MatchPolicy {
@@ -102,30 +133,24 @@ impl Copier {
             by_listings => {
                 let (one, other) =
                     tokio::try_join!(self.task.from.full_status(from), location.full_status(to))?;
-                let must_read =
-                    is_recent || self.match_policy.chosen == Some(SkipCriterion::Checksum);
-                let full = |file: &Entry, status| Entry { key: file.key.clone(), status };
-                let (one, other) = (full(from, one), full(to, other));
-                let comparison = Box::pin(self.carrier.compare(&one, &other)).await?;
+                let full_source = Entry { key: from.key.clone(), status: one };
+                let full_copy = Entry { key: to.key.clone(), status: other };
+                let comparison = Box::pin(self.carrier.compare(&full_source, &full_copy)).await?;
+                let pair = Pair {
+                    source: Side {
+                        location: &self.task.from,
+                        file: from,
+                        full: &full_source.status,
+                    },
+                    copy: Side { location, file: to, full: &full_copy.status },
+                    known,
+                    must_read: is_recent
+                        || self.match_policy.chosen == Some(SkipCriterion::Checksum),
+                };
                 match by_listings {
                     _ if !comparison.differences().is_empty() => MatchResult::Differs,
                     Some(result) => result,
-                    None => {
-                        let (one, other) = (&one.status, &other.status);
-                        match self
-                            .examine(from, (location, to), (one, other), (known, must_read))
-                            .await
-                        {
-                            // An archived object can be replaced, but not read.
-                            Err(error) if error.kind() == ErrorKind::Denied => {
-                                match !must_read && self.match_policy.by_dates(one, other, known) {
-                                    true => MatchResult::Presumed,
-                                    false => MatchResult::Differs,
-                                }
-                            }
-                            examined => examined?,
-                        }
-                    }
+                    None => self.examine_if_readable(&pair).await?,
                 }
             }
         };
@@ -135,39 +160,50 @@ impl Copier {
         Ok(result)
     }
 
+    /// Like [`Self::examine`], but tolerates an archived object, which can only be replaced.
+    async fn examine_if_readable(&self, pair: &Pair<'_>) -> Result<MatchResult> {
+        match self.examine(pair).await {
+            Err(error) if error.kind() == ErrorKind::Denied => match self.dates_match(pair) {
+                true => Ok(MatchResult::Presumed),
+                false => Ok(MatchResult::Differs),
+            },
+            examined => examined,
+        }
+    }
+
     /// Compares two files of equal length by metadata, then by content if that is cheaper than a
     /// copy or `must_read` is set.
-    async fn examine(
-        &self,
-        from: &Entry,
-        (location, to): (&Location, &Entry),
-        (one, other): (&FileStatus, &FileStatus),
-        (known, must_read): (Option<VersionDigest>, bool),
-    ) -> Result<MatchResult> {
-        let by_checksum = match (ChecksumVerifier::of(one), ChecksumVerifier::of(other)) {
-            (_, Some(sum)) if self.task.from.is_directory() => Some((&self.task.from, from, sum)),
-            (Some(sum), _) if location.is_directory() => Some((location, to, sum)),
-            _ => None,
-        };
-        let are_local = self.task.from.is_directory() && location.is_directory();
-        let is_same = if self.kinds_differ(one, location, other) {
+    async fn examine(&self, pair: &Pair<'_>) -> Result<MatchResult> {
+        let Pair { source, copy, must_read, .. } = *pair;
+        let task = &self.task;
+        let are_local = source.location.is_directory() && copy.location.is_directory();
+        let is_same = if self.kinds_differ(source.full, copy.location, copy.full) {
             false
-        } else if let Some(agree) = checksums::agree(one, other) {
+        } else if let Some(agree) = checksums::agree(source.full, copy.full) {
             agree
-        } else if one.length == 0 || checksums::have_same_etag(one, other) {
+        } else if source.full.length == 0 || checksums::have_same_etag(source.full, copy.full) {
             true
-        } else if let Some((local, file, sum)) = by_checksum {
-            has_checksum(&self.task, local, file, sum).await?
-        } else if must_read || are_local || one.length <= COMPARED_MAX {
-            same_bytes(&self.task, from, location, to).await?
-        } else if self.match_policy.by_dates(one, other, known)
-            && same_ends(&self.task, from, location, to).await?
+        } else if let Some((local, verifier)) = pair.verifiable_side(ChecksumVerifier::of) {
+            has_checksum(task, local.location, local.file, verifier).await?
+        } else if !are_local
+            && self.dates_match(pair)
+            && same_ends(task, source.file, copy.location, copy.file).await?
         {
             return Ok(MatchResult::Presumed);
+        } else if let Some((local, verifier)) = pair.verifiable_side(MultipartEtagVerifier::of)
+            && has_multipart_etag(task, local.location, local.file, verifier).await?
+        {
+            true
+        } else if must_read || are_local || source.full.length <= COMPARED_MAX {
+            same_bytes(task, source.file, copy.location, copy.file).await?
         } else {
             false
         };
         Ok(if is_same { MatchResult::FoundSame } else { MatchResult::Differs })
+    }
+
+    fn dates_match(&self, pair: &Pair<'_>) -> bool {
+        !pair.must_read && self.match_policy.by_dates(pair.source.full, pair.copy.full, pair.known)
     }
 
     /// Whether copying a file again would make its copy a link or a program, or no longer one.

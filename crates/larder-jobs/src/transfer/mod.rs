@@ -14,4 +14,5 @@ mod file;
 mod links;
 mod moves;
 mod multipart;
+mod multipart_etag;
 pub(crate) mod restore;
