@@ -205,6 +205,7 @@ def test_a_node_that_is_cut_off_is_named_and_stops_by_itself(far_nodes, store):
         assert said.returncode == 1 and machines.address(0) in said.stderr, said.stderr
     until(lambda: report(nodes[1], job)["state"] == "stopped")
     count = left(store)
+    assert "stopped" in nodes[1].cli("jobs", "stop", job).stdout, "the lease of the node that is cut off has expired"
     until(lambda: "majority" in report(nodes[0], job).get("waiting", ""))
     machines.heal()
     until(lambda: nodes[1].cli("jobs", "stop", job, check=False).returncode == 0)

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Pauses, resumes and stops jobs. A change is acknowledged only once it is on disk, and is refused
-//! if it comes too late to have an effect. A pause or a stop must be confirmed by every member.
+//! if it comes too late to have an effect. A pause or a stop must be confirmed by every member,
+//! until the expiry of the job's leases proves that the silent members have stopped too.
 
 use std::time::Duration;
 
@@ -57,8 +58,12 @@ impl Jobs {
 impl Scheduler {
     /// Waits until a pause or a stop is in effect on every node that can run the job.
     async fn confirm_change(&self, job: &Job, state: JobState) -> Result<()> {
-        let (id, verb) = (&job.id, if state == JobState::Paused { "paused" } else { "stopped" });
-        let mut confirmation = self.confirm_patiently(id).await;
+        let id = &job.id;
+        let verb = if state == JobState::Paused { "paused" } else { "stopped" };
+        let mut confirmation = self.confirm_patiently(job).await;
+        if state == JobState::Stopped && self.is_fenced(job) {
+            return self.handle(id).persist().await;
+        }
         if kinds::of(&job.work).properties().has_commit {
             // The job's node may have passed its commit point before it received the change.
             self.registry.with_job(id, check_uncommitted).transpose()?;
@@ -101,15 +106,24 @@ impl Scheduler {
     }
 
     /// Asks again for a while, because a busy node can seem unreachable for a moment.
-    async fn confirm_patiently(&self, id: &str) -> Confirmation {
+    async fn confirm_patiently(&self, job: &Job) -> Confirmation {
         let deadline = self.clock().elapsed() + CONFIRM_PATIENCE;
         loop {
-            let confirmation = self.confirm(id).await;
-            if confirmation.unconfirmed().is_empty() || self.clock().elapsed() >= deadline {
+            let confirmation = self.confirm(&job.id).await;
+            let is_settled = confirmation.unconfirmed().is_empty() || self.is_fenced(job);
+            if is_settled || self.clock().elapsed() >= deadline {
                 return confirmation;
             }
             self.clock().sleep(CONFIRM_RETRY_DELAY).await;
         }
+    }
+
+    /// Returns whether a job that works only under leases has stopped. None of them is live then.
+    fn is_fenced(&self, job: &Job) -> bool {
+        let has_stopped = |tracked: &TrackedJob| tracked.last_change.state == JobState::Stopped;
+        kinds::needs_lease(job)
+            && job.options.revision >= Some(LEASE_REVISION)
+            && self.registry.with_job(&job.id, has_stopped) == Some(true)
     }
 
     /// Waits until this node has nothing in flight for a job, if the job is over.
