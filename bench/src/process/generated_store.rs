@@ -82,7 +82,8 @@ impl GeneratedStore {
         let served = Arc::clone(&state);
         runtime.spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let (state, _) = (Arc::clone(&served), socket.set_nodelay(true));
+                let state = Arc::clone(&served);
+                _ = socket.set_nodelay(true);
                 let service = service_fn(move |request| Arc::clone(&state).serve(request));
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
             }

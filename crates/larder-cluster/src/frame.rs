@@ -100,7 +100,8 @@ impl FrameDecoder {
                 verified.push(PiecePart::Unread(unread));
                 continue;
             }
-            let (length, is_pages) = ((length & !PAGES) as usize, length & PAGES != 0);
+            let is_pages = length & PAGES != 0;
+            let length = (length & !PAGES) as usize;
             if length == 0 || length > FRAME_MAX {
                 return Err(Error::corrupt("peer sent a malformed frame"));
             }

@@ -117,7 +117,8 @@ impl Cluster {
     /// Fails with `Internal` if TLS cannot be set up.
     pub fn new(settings: ClusterSettings, about: NodeInfo) -> Result<Arc<Self>> {
         let tls = ClusterTls::new(&settings.key)?.client;
-        let (client, heartbeat_client) = (client(tls.clone()), client(tls));
+        let heartbeat_client = client(tls.clone());
+        let client = client(tls);
         let heartbeat_runtime = DedicatedRuntime::start("larder-hello")?;
         let (roster_file, roster) = RosterFile::open(settings.roster_file.clone());
         let members = Membership::restore(settings.me.clone(), about, roster, &settings.join);

@@ -3,10 +3,10 @@
 
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr,
 };
 use larder_core::PAGE_SIZE;
-use larder_vfs::{Entry, InodeKind, NAME_LENGTH_MAX, Opened, Stat};
+use larder_vfs::{Entry, InodeKind, NAME_LENGTH_MAX, Opened, ReaddirPage, Stat};
 use rustix::fs::StatVfs;
 
 use crate::errno::ErrnoCode;
@@ -104,6 +104,35 @@ pub(crate) fn reply_stat(reply: ReplyAttr) -> impl FnOnce(Result<Stat, ErrnoCode
 }
 
 /// Replies to statfs(2). Without `space` it reports zeros, which `df` omits.
+pub(crate) fn reply_directory(
+    mut reply: ReplyDirectory,
+) -> impl FnOnce(Result<ReaddirPage, ErrnoCode>) {
+    move |result| match result {
+        Ok(page) => {
+            page.fill(|name, next, stat| {
+                reply.add(INodeNo(stat.inode), next, file_type(stat.kind), name)
+            });
+            reply.ok();
+        }
+        Err(code) => reply.error(code.errno),
+    }
+}
+
+pub(crate) fn reply_directory_plus(
+    mut reply: ReplyDirectoryPlus,
+) -> impl FnOnce(Result<ReaddirPage, ErrnoCode>) {
+    move |result| match result {
+        Ok(page) => {
+            page.fill_with_lookups(|name, next, entry| {
+                let attr = file_attr(&entry.stat);
+                reply.add(attr.ino, next, name, &entry.ttl, &attr, Generation(0))
+            });
+            reply.ok();
+        }
+        Err(code) => reply.error(code.errno),
+    }
+}
+
 pub(crate) fn reply_statfs(reply: ReplyStatfs, space: Option<StatVfs>) {
     let names = u32::try_from(NAME_LENGTH_MAX).expect("NAME_LENGTH_MAX fits in u32");
     let Some(space) = space else {

@@ -12,10 +12,9 @@ use std::{
 
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    Generation, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
-    WriteFlags,
+    INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use larder_vfs::{AttributeChanges, InodeKind, ReadArgs, WriteArgs, XATTR_PREFIX};
 use rustix::fs::{Access, FallocateFlags, OFlags};
@@ -27,8 +26,8 @@ use crate::{
     negotiate,
     prefault::PREFAULT_INODE,
     reply::{
-        file_attr, file_type, reply_created, reply_empty, reply_entry, reply_opened, reply_stat,
-        reply_statfs, reply_xattr,
+        reply_created, reply_directory, reply_directory_plus, reply_empty, reply_entry,
+        reply_opened, reply_stat, reply_statfs, reply_xattr,
     },
     state::FuseServer,
 };
@@ -162,20 +161,12 @@ impl Filesystem for FuseServer {
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectory,
+        reply: ReplyDirectory,
     ) {
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.read_directory(request, (ino.0, fh.0), offset).await };
         let call = FuseOperation("readdir").by(request);
-        self.executor.run(call, METADATA_TIMEOUT, work, move |result| match result {
-            Ok(page) => {
-                page.fill(|name, next, stat| {
-                    reply.add(INodeNo(stat.inode), next, file_type(stat.kind), name)
-                });
-                reply.ok();
-            }
-            Err(code) => reply.error(code.errno),
-        });
+        self.executor.run(call, METADATA_TIMEOUT, work, reply_directory(reply));
     }
 
     fn readdirplus(
@@ -184,21 +175,12 @@ impl Filesystem for FuseServer {
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectoryPlus,
+        reply: ReplyDirectoryPlus,
     ) {
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.read_directory(request, (ino.0, fh.0), offset).await };
         let call = FuseOperation("readdirplus").by(request);
-        self.executor.run(call, METADATA_TIMEOUT, work, move |result| match result {
-            Ok(page) => {
-                page.fill_with_lookups(|name, next, entry| {
-                    let attr = file_attr(&entry.stat);
-                    reply.add(attr.ino, next, name, &entry.ttl, &attr, Generation(0))
-                });
-                reply.ok();
-            }
-            Err(code) => reply.error(code.errno),
-        });
+        self.executor.run(call, METADATA_TIMEOUT, work, reply_directory_plus(reply));
     }
 
     fn releasedir(

@@ -88,7 +88,8 @@ impl S3FrontEnd {
             let state = Arc::clone(&state);
             s3s_service::build(state, keys.clone(), anonymous, skew_max, BucketNameValidator)
         };
-        let (service, forms) = (service(s3s_service::SKEW_MAX), service(s3s_service::FORM_AGE_MAX));
+        let forms = service(s3s_service::FORM_AGE_MAX);
+        let service = service(s3s_service::SKEW_MAX);
         let skew_max = s3s_service::SKEW_MAX;
         let batches =
             s3s_service::build(Arc::clone(&state), keys, anonymous, skew_max, BatchNameValidator);

@@ -236,7 +236,8 @@ mod tests {
             assert!(map.copy(from as u64, &mut into));
             assert!(into == bytes[from..from + length]);
             into.fill(0);
-            let (from, checksum) = (from as u64, crc32c(&bytes[from..from + length]));
+            let checksum = crc32c(&bytes[from..from + length]);
+            let from = from as u64;
             assert_eq!(map.copy_with_checksum(from, &mut into), Some(checksum));
             assert_eq!(crc32c(&into), checksum);
             assert_eq!(map.checksum(from..from + length as u64), Some(checksum));

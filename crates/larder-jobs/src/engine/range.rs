@@ -48,6 +48,25 @@ struct PendingRecords {
 /// The current batch of ledger entries, and the last key that it covers.
 type LedgerBatch = Option<(HashMap<String, VersionDigest>, Coverage)>;
 
+/// How the step for one item begins.
+enum StepStart {
+    First,
+    /// An earlier attempt at the range may have done the step.
+    Repeated,
+    /// The step fails without running.
+    Rejected(JobError),
+}
+
+impl StepStart {
+    fn new(rejection: Option<JobError>, is_retaken: bool) -> Self {
+        match rejection {
+            Some(fault) => Self::Rejected(fault),
+            None if is_retaken => Self::Repeated,
+            None => Self::First,
+        }
+    }
+}
+
 impl JobRunner {
     /// Processes all files in a range, unless another node takes it over. The failure of a single
     /// file is only counted. An error is returned if the range as a whole fails, for example if it
@@ -76,9 +95,7 @@ impl JobRunner {
                 biased;
                 () = &mut progress_timer => {
                     range.counters.moving_bytes = steps.moving_bytes();
-                    self.record_loss(&mut range, STALL_MAX);
-                    self.persist(take(&mut pending)).await;
-                    if !self.publish_progress(&mut range) {
+                    if !self.checkpoint(&mut range, take(&mut pending)).await {
                         return Ok(());
                     }
                     progress_timer.set(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
@@ -102,15 +119,12 @@ impl JobRunner {
                     item.ledger_digest = self.ledger_digest(&item, &range, &mut batch).await;
                     item.has_failed = self.has_failed(&item, &failed);
                     let rejection = self.count_removal(&item, &mut removals);
-                    let (run, round, uploads) = (Arc::clone(self), range.round, uploads.clone());
-                    steps.spawn(self.progress_length(&item, round), async move {
+                    let start = StepStart::new(rejection, is_retaken);
+                    let length = self.progress_length(&item, range.round);
+                    let step = Arc::clone(self).run_step(item, range.round, uploads.clone(), start);
+                    steps.spawn(length, async move {
                         let _permit = permit;
-                        let step = Step { item: &item, round, uploads: &uploads };
-                        match rejection {
-                            Some(fault) => StepOutcome::failed(fault),
-                            None if is_retaken => run.repeat_step(step).await,
-                            None => run.step(step).await,
-                        }
+                        step.await
                     });
                 }
             }
@@ -121,6 +135,28 @@ impl JobRunner {
         self.persist(pending).await;
         self.finish((range, is_retaken), present, &uploads, evicted).await;
         Ok(())
+    }
+
+    /// Saves and publishes a range's progress. Returns `false` if another node has taken it over.
+    async fn checkpoint(&self, range: &mut KeyRange, pending: PendingRecords) -> bool {
+        self.record_loss(range, STALL_MAX);
+        self.persist(pending).await;
+        self.publish_progress(range)
+    }
+
+    async fn run_step(
+        self: Arc<Self>,
+        item: MergedEntry,
+        round: u8,
+        uploads: UploadTracker,
+        start: StepStart,
+    ) -> StepOutcome {
+        let step = Step { item: &item, round, uploads: &uploads };
+        match start {
+            StepStart::First => self.step(step).await,
+            StepStart::Repeated => self.repeat_step(step).await,
+            StepStart::Rejected(fault) => StepOutcome::failed(fault),
+        }
     }
 
     fn record_loss(&self, range: &mut KeyRange, grace: Duration) {

@@ -9,7 +9,7 @@ use larder_protocol::{
     wire::job::{Job, JobError, JobState, KeyRange, Upload, Voter},
 };
 use tokio::{
-    sync::Mutex,
+    sync::{Mutex, OwnedMutexGuard},
     task::{JoinError, JoinSet},
 };
 
@@ -22,6 +22,7 @@ use crate::{
         scheduler::Scheduler,
     },
     kinds::kind::FileWork,
+    location::directory::Entry,
     state::{
         range_table::{Coverage, RangeId, range_id, turn_of},
         rounds::FINISHED,
@@ -179,13 +180,9 @@ impl JobRunner {
                         let turn = run.work.task().is_ordered.then_some(turn);
                         let at = range_id(&next);
                         mine.insert(at.clone());
-                        let (run, permits) = (Arc::clone(run), Arc::clone(&permits));
                         let files = listed.take(&at);
-                        tasks.spawn(async move {
-                            let work = run.process_range(next, files, &permits, turn);
-                            let work = Box::pin(Cause::Job.scope(work));
-                            SubtaskResult::KeyRange(at, run.under_lease(work).await)
-                        });
+                        let permits = Arc::clone(&permits);
+                        tasks.spawn(Arc::clone(run).range_subtask(next, files, permits, turn));
                         continue;
                     }
                 }
@@ -201,6 +198,20 @@ impl JobRunner {
                 _ => 0,
             };
         }
+    }
+
+    /// Processes one range under the job's lease.
+    async fn range_subtask(
+        self: Arc<Self>,
+        range: KeyRange,
+        files: Option<Vec<Entry>>,
+        permits: Arc<Permits>,
+        turn: Option<OwnedMutexGuard<()>>,
+    ) -> SubtaskResult {
+        let at = range_id(&range);
+        let work = self.process_range(range, files, &permits, turn);
+        let work = Box::pin(Cause::Job.scope(work));
+        SubtaskResult::KeyRange(at, self.under_lease(work).await)
     }
 
     /// Returns the next action, and whether its range may be claimed. Before a steal, this asks the

@@ -27,7 +27,8 @@ pub(super) fn fields(properties: &HeaderMap) -> Vec<(String, String)> {
         .and_then(|it| httpdate::parse_http_date(it).ok());
     let is_retained = until.map(UnixMillis::from_system_time) > headers::response_date(properties);
     let fields = properties.keys().filter_map(|name| {
-        let (name, value) = (name.as_str(), rest::header_str(properties, name.as_str())?);
+        let name = name.as_str();
+        let value = rest::header_str(properties, name)?;
         let is_set = match name {
             field::AZURE_TIER => !is_inferred && TIERS.contains(&value),
             field::AZURE_SCOPE => value != ACCOUNT_SCOPE,

@@ -129,10 +129,8 @@ impl Renames {
         // Another node may have edited the file meanwhile, or renamed a directory above it.
         if self.coordinator.follows_renames() && lock.is_some() {
             (inode, _hold) = self.lookup_held(old).await?;
-            if self.names.locate(old)?.file != from.file || self.names.locate(new)?.file != to.file
-            {
-                return Err(Error::stale("the directory was renamed meanwhile"));
-            }
+            self.check_still_at(old, &from.file)?;
+            self.check_still_at(new, &to.file)?;
         }
         let number = self.names.inodes.number(&inode);
         if let Inode::Draft(draft) = &inode
@@ -160,6 +158,14 @@ impl Renames {
         }
         self.on_renamed(number, &from, &to);
         Ok(())
+    }
+
+    /// Fails with `Stale` if `name` no longer stands for the path `file`.
+    fn check_still_at(&self, name: &EntryName, file: &Path) -> Result<()> {
+        match self.names.locate(name)?.file == *file {
+            true => Ok(()),
+            false => Err(Error::stale("the directory was renamed meanwhile")),
+        }
     }
 
     /// Has other mounts save both files, and those that a marker at `to` would stand for.

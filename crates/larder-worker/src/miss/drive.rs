@@ -122,17 +122,13 @@ impl Fetcher {
         let (mut meter, mut disk_responsive) = (ThroughputMeter::default(), true);
         loop {
             if disk_responsive && fetch.can_wait_for_disk() && self.is_disk_behind(fetch) {
-                meter.pause();
-                stream.pause();
-                intake.release();
+                suspend(&mut meter, &mut stream, &mut intake);
                 disk_responsive = self.wait_for_disk(fetch).await;
             }
             let demand = match fetch.demand(self.is_memory_low()) {
                 Some(demand) => demand,
                 None => {
-                    meter.pause();
-                    stream.pause();
-                    intake.release();
+                    suspend(&mut meter, &mut stream, &mut intake);
                     self.wait_for_demand(task, &mut body).await
                 }
             };
@@ -407,4 +403,11 @@ fn length_of(chunk: &Result<Bytes>) -> u64 {
 
 fn is_resumable(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::Unavailable | ErrorKind::Exhausted | ErrorKind::Corrupt)
+}
+
+/// Stops the measurements of a fetch that is about to wait, and releases its memory.
+fn suspend(meter: &mut ThroughputMeter, stream: &mut StreamTracker, intake: &mut ChunkIntake<'_>) {
+    meter.pause();
+    stream.pause();
+    intake.release();
 }

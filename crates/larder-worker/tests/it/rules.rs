@@ -101,7 +101,8 @@ async fn rule_changes_apply_to_cached_data() {
     let pin = Some(ByteSize(1 << 20));
     worker.set_rules(vec![Rule { pin, ..rule("/lake/a") }, rule("/lake/a/b")]).unwrap();
     eventually("the files are reclassified", || async {
-        let (a, b) = (report(worker, "/lake/a").await, report(worker, "/lake/a/b").await);
+        let a = report(worker, "/lake/a").await;
+        let b = report(worker, "/lake/a/b").await;
         (a.resident_files, b.resident_files) == (2, 1)
     })
     .await;

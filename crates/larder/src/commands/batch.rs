@@ -48,10 +48,6 @@ where
         }
     });
     let mut steps = std::pin::pin!(steps.buffer_unordered(CONCURRENCY));
-    let print_failure = |path: &str, failure: &CliError| {
-        let colon = if path.is_empty() { "" } else { ": " };
-        bar.suspend(|| output::message(&format!("larder: {path}{colon}{}", failure.message)));
-    };
     let (mut files, mut bytes, mut failed, mut first) = (0_u64, 0, 0_u64, None);
     let mut printer = BestEffortOutput::default();
     while let Some(done) = steps.next().await {
@@ -71,9 +67,9 @@ where
             (path, Err(failure)) => {
                 failed += 1;
                 if let Some((path, failure)) = first.take() {
-                    print_failure(&path, &failure);
+                    print_failure(&bar, &path, &failure);
                 }
-                print_failure(&path, &failure);
+                print_failure(&bar, &path, &failure);
             }
         }
         bar.set_message(count(files, "file"));
@@ -84,7 +80,7 @@ where
         return Err(first.map_or_else(nothing, |(_, failure)| failure));
     }
     if let Some((path, failure)) = &first {
-        print_failure(path, failure);
+        print_failure(&bar, path, failure);
     }
     if format == Format::Text {
         let took = display::duration(clock.elapsed().saturating_sub(started));
@@ -94,6 +90,11 @@ where
         0 => printer.finish(),
         _ => Err(CliError::failed(count(failed, "file") + " failed; see above")),
     }
+}
+
+fn print_failure(bar: &ProgressBar, path: &str, failure: &CliError) {
+    let colon = if path.is_empty() { "" } else { ": " };
+    bar.suspend(|| output::message(&format!("larder: {path}{colon}{}", failure.message)));
 }
 
 /// Returns the destination for `name`: inside `to` if that ends with a slash, otherwise `to`

@@ -52,6 +52,12 @@ struct Upload {
     parent: Option<Arc<Ancestor>>,
 }
 
+/// A file or a directory that the command line names.
+struct Source {
+    upload: Upload,
+    is_directory: bool,
+}
+
 /// A directory and its chain of ancestors, used to detect symlink loops.
 struct Ancestor {
     device: u64,
@@ -62,40 +68,19 @@ struct Ancestor {
 }
 
 pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> CliResult {
-    let Put { sources, target: to, recursive, detach, choose } = options;
+    let Put { sources, target: to, detach, choose, .. } = options;
     // A single directory is uploaded *as* the target rather than into it, so that the command is
     // idempotent.
     let is_tree = matches!(&sources[..], [one] if one.is_dir());
     let to = &if is_tree { to.clone() } else { resolve_target(state, to).await };
-    if sources.len() > 1 && !to.ends_with('/') {
-        let message = format!("to upload several files into {to}, add a trailing slash: {to}/");
-        return Err(CliError::usage(message));
-    }
-    let (mut found, mut targets) = (Vec::new(), HashSet::new());
-    for source in sources {
-        let name = source.file_name().unwrap_or_default();
-        let to = target(to, name.to_str().ok_or_else(|| invalid_name(source))?);
-        if !targets.insert(to.clone()) {
-            let message =
-                format!("two of the files would be uploaded to {to}; upload them separately");
-            return Err(CliError::usage(message));
-        }
-        let metadata = std::fs::metadata(source).map_err(|error| unreadable(source, &error))?;
-        if metadata.is_dir() && !recursive {
-            let shown = source.display();
-            let message =
-                format!("{shown} is a directory; upload it with `larder put --recursive`");
-            return Err(CliError::usage(message));
-        }
-        found.push((Upload { from: source.clone(), to, parent: None }, metadata.is_dir()));
-    }
-    if found.iter().any(|(upload, is_directory)| !is_directory || job(state, upload).is_none()) {
+    let found = check_sources(options, to)?;
+    if found.iter().any(|it| !it.is_directory || job(state, &it.upload).is_none()) {
         choose.reject_if_set(REQUIRES_SERVER_ACCESS)?;
     }
     let (choice, files) = (resolve_options(choose)?, choose.files()?);
     let mut report = choose.create_report()?;
     let (mut client_uploads, mut outcome) = (Vec::new(), Ok(()));
-    for (upload, is_directory) in found {
+    for Source { upload, is_directory } in found {
         let Some((work, seen)) = job(state, &upload).filter(|_| is_directory) else {
             client_uploads.push(Ok(upload));
             continue;
@@ -130,6 +115,35 @@ pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Cli
         }
     });
     outcome.and(written.await)
+}
+
+/// Checks that the sources exist and can be uploaded to `to`, and gives each its target.
+fn check_sources(options: &Put, to: &str) -> CliResult<Vec<Source>> {
+    let Put { sources, recursive, .. } = options;
+    if sources.len() > 1 && !to.ends_with('/') {
+        let message = format!("to upload several files into {to}, add a trailing slash: {to}/");
+        return Err(CliError::usage(message));
+    }
+    let (mut found, mut targets) = (Vec::new(), HashSet::new());
+    for source in sources {
+        let name = source.file_name().unwrap_or_default();
+        let to = target(to, name.to_str().ok_or_else(|| invalid_name(source))?);
+        if !targets.insert(to.clone()) {
+            let message =
+                format!("two of the files would be uploaded to {to}; upload them separately");
+            return Err(CliError::usage(message));
+        }
+        let metadata = std::fs::metadata(source).map_err(|error| unreadable(source, &error))?;
+        if metadata.is_dir() && !recursive {
+            let shown = source.display();
+            let message =
+                format!("{shown} is a directory; upload it with `larder put --recursive`");
+            return Err(CliError::usage(message));
+        }
+        let upload = Upload { from: source.clone(), to, parent: None };
+        found.push(Source { upload, is_directory: metadata.is_dir() });
+    }
+    Ok(found)
 }
 
 /// Builds a copy job in which the server reads the local directory directly. Returns `None` if the

@@ -88,33 +88,33 @@ impl FrontEnds {
         takeover.wait_for_peers(catch_up(&components)).await?;
         let control = control_front_end(state, &components).await?;
         let tls = TlsConfigs::load(config, filesystem.clock())?;
-        let feeds =
-            Feeds::new(Arc::clone(filesystem), feeds::from_config(config, filesystem.clock())?);
+        let feeds = open_feeds(config, filesystem)?;
         let http = takeover.http_front_end(config)?.with_tls(tls.http.clone());
         let (credentials, cluster_credentials) = write_credentials_files(state, secret)?;
         let own: Vec<_> = [&credentials].into_iter().chain(&cluster_credentials).cloned().collect();
         let s3 = takeover.s3_listener(config)?;
         let s3 = s3_front_end(config, (s3, &tls), &own, &components)?;
-        components.endpoints.s3.get_or_init(|| (scheme(tls.s3.is_some()), s3.local_addr()));
-        components.endpoints.http.get_or_init(|| (scheme(tls.http.is_some()), http.address()));
+        publish_endpoints(&components, &tls, &s3, &http);
         let restarter =
             Restarter::new(&takeover, effective, [s3.local_addr(), http.address()], own);
-        let (keeper, restart) = (restarter.keeper.clone(), restarter.accepted.clone());
+        let keeper = restarter.keeper.clone();
+        let restart = restarter.accepted.clone();
         let server = restarter.predecessor.clone();
         let adoption = components.purge_targets.adoption.lock().await;
         let waiting = Arc::new(StagingBacklog::new(state.path(STAGING), state.path(UPLOADS)));
         let keeps_mount = takeover.keeps_mount;
         let write_back = WriteBack::new(config, &components)?;
         let settings = fuse_settings(effective, state, &components, Arc::clone(&write_back));
-        let fuse =
-            mount_fuse(config, settings, &components, Arc::clone(&waiting), takeover).await?;
+        let fuse = mount_fuse(config, settings, &components, waiting.clone(), takeover).await?;
         let control = control.with_volumes(volumes(config, &components, fuse.as_ref())?);
         let hook = restarter.into_hook(fuse.as_ref().map(KeptMount::continuity));
-        let (control, s3_handover) = (control.with_restart(hook), s3.handover());
+        let control = control.with_restart(hook);
+        let s3_handover = s3.handover();
         let addresses = addresses(&tls, &s3, &http, &control, fuse.as_ref());
         let waiting = components.purge_targets.waiting.get_or_init(|| waiting);
         drop(adoption);
-        let (readiness, stopping) = (Readiness::default(), CancellationToken::new());
+        let readiness = Readiness::default();
+        let stopping = CancellationToken::new();
         let context = HttpContext {
             waiting: Arc::clone(waiting),
             key_store: Arc::clone(key_store),
@@ -286,6 +286,21 @@ async fn named(name: &'static str, task: impl Future<Output = ()>) -> &'static s
 
 fn url(is_encrypted: bool, address: std::net::SocketAddr) -> String {
     format!("{}://{address}", scheme(is_encrypted))
+}
+
+fn open_feeds(config: &Config, filesystem: &Arc<Filesystem>) -> CliResult<Arc<Feeds>> {
+    Ok(Feeds::new(Arc::clone(filesystem), feeds::from_config(config, filesystem.clock())?))
+}
+
+/// Tells the other components where the S3 and the HTTP front end listen.
+fn publish_endpoints(
+    components: &ServerComponents,
+    tls: &TlsConfigs,
+    s3: &S3FrontEnd,
+    http: &PublicFrontEnd,
+) {
+    components.endpoints.s3.get_or_init(|| (scheme(tls.s3.is_some()), s3.local_addr()));
+    components.endpoints.http.get_or_init(|| (scheme(tls.http.is_some()), http.address()));
 }
 
 fn scheme(is_encrypted: bool) -> &'static str {

@@ -214,18 +214,17 @@ async fn serve(
     let id = state.worker_id()?;
     let config = &effective.config;
     let cluster = cluster::join(config, (id, zone), &caches, &state, &clock)?;
-    let (budget, schedules) = (memory_budget(config), schedules::from_config(config)?);
+    let schedules = schedules::from_config(config)?;
     let telemetry =
         Telemetry::start(&metrics.requests, config.log.slow_request.0, &id.to_string(), &clock);
-    let seams = StoreContext::new(clock, metrics, budget);
+    let seams = StoreContext::new(clock, metrics, memory_budget(config));
     seams.capabilities.persist_to(&state.path(STORES), &seams.clock);
     let initial = mounts::open(&effective, &seams)?;
     let rejection = takeover.store_rejection();
     let mut probes = StartupProbes::start(&initial.configured_stores(), rejection, options).await?;
     let components = open(config, &state, (&caches, descriptors), initial, seams).await?;
     let ServerComponents { worker, filesystem, jobs, mounts, .. } = components.clone();
-    let listed = mounts.start(rejection).await;
-    listed.map_err(|error| CliError::from_location_error(&error))?;
+    mounts.start(rejection).await.map_err(|error| CliError::from_location_error(&error))?;
     let (cluster, secret) = cluster.map(|cluster| cluster.start(&components)).unzip();
     let secret = secret.flatten();
     let prepared = mounts.wait_for_first().err_into().and_then(|()| probes.check(&worker));

@@ -99,7 +99,8 @@ fn in_order(status: &StatusDocument) -> Vec<Check> {
         checks.push(Check::new(Verdict::Ok, "node", finding));
     }
     if let Some(files) = status.waiting.as_ref().map(|it| &it.files).filter(|it| it.count > 0) {
-        let (files, bytes) = (count(files.count, "written file"), ByteSize(files.bytes));
+        let bytes = ByteSize(files.bytes);
+        let files = count(files.count, "written file");
         let finding = format!("{files} ({bytes}) not uploaded yet");
         checks.push(Check::new(Verdict::Ok, "writes", finding));
     }
