@@ -118,7 +118,9 @@ mod tests {
         let (open, gate) = watch::channel(false);
         let mut waiting = Vec::new();
         for _ in 0..8 {
-            let (flights, runs, mut gate) = (flights.clone(), runs.clone(), gate.clone());
+            let flights = flights.clone();
+            let runs = runs.clone();
+            let mut gate = gate.clone();
             waiting.push(tokio::spawn(async move {
                 let work = move |_| async move {
                     gate.wait_for(|open| *open).await.expect("the sender is alive");

@@ -56,7 +56,8 @@ impl Interests {
         };
         let replies = self.send(mount, &requests).await?;
         let declarations = agreed.filter(|own| replies.iter().all(|it| it.declarations == *own))?;
-        let (mut nodes, mut state) = (Vec::new(), self.lock());
+        let mut nodes = Vec::new();
+        let mut state = self.lock();
         for InterestReply { holders, tokens, .. } in replies {
             nodes.extend(holders);
             let token = (requests.sent, Some(declarations));

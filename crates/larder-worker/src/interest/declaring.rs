@@ -91,7 +91,8 @@ impl Interests {
 
     /// Handles a peer's declaration, and returns whether it withdraws an earlier one.
     pub(crate) fn on_declaration(&self, declaration: &Declaration) -> bool {
-        let (mut state, node) = (self.lock(), declaration.id.node);
+        let mut state = self.lock();
+        let node = declaration.id.node;
         if !declaration.has_yours && !state.lacking.contains(&node) {
             state.lacking.push(node);
         }
@@ -101,7 +102,8 @@ impl Interests {
 
 impl Declarer<'_> {
     async fn step(&mut self) {
-        let (now, id) = (self.interests.clock.since_boot(), self.interests.id);
+        let now = self.interests.clock.since_boot();
+        let id = self.interests.id;
         let mut members = self.peers.reachable();
         members.push(id);
         members.sort_unstable();
@@ -154,7 +156,8 @@ impl Declarer<'_> {
             state.declaration.number += 1;
             state.declaration
         };
-        let (nodes, began) = (self.members.0.clone(), clock.since_boot());
+        let nodes = self.members.0.clone();
+        let began = clock.since_boot();
         let is_complete = self.tell(nodes, members.as_ref()).await;
         self.told.remove(id);
         let mut state = self.interests.lock();
@@ -172,7 +175,8 @@ impl Declarer<'_> {
 
     /// Sends the current declaration to `nodes`, and returns whether all have accepted it.
     async fn tell(&mut self, nodes: Vec<WorkerId>, members: Option<&Members>) -> bool {
-        let (interests, now) = (self.interests, self.interests.clock.since_boot());
+        let interests = self.interests;
+        let now = self.interests.clock.since_boot();
         let declarations = self.declarations(&nodes, members, now);
         if nodes.contains(&interests.id) {
             self.told_until.extend(self.told.drain().map(|node| (node, now)));
@@ -201,7 +205,8 @@ impl Declarer<'_> {
         members: Option<&Members>,
         now: Duration,
     ) -> Vec<Declaration> {
-        let (state, mut holds) = (self.interests.lock(), BTreeMap::<_, Vec<_>>::new());
+        let state = self.interests.lock();
+        let mut holds = BTreeMap::<_, Vec<_>>::new();
         if let Some(members) = members {
             for hold in state.leases.remaining(now) {
                 holds.entry(hold.0.registrar(&members.nodes)).or_default().push(hold);

@@ -24,7 +24,8 @@ impl Interests {
         if !self.applies_to(need.mount) {
             return true;
         }
-        let (mut state, now) = (self.lock(), self.clock.since_boot());
+        let mut state = self.lock();
+        let now = self.clock.since_boot();
         let since = state
             .leases
             .find(need, now)
@@ -34,7 +35,8 @@ impl Interests {
 
     /// Takes a lease for answers that are cached already. The next declaration registers it.
     pub(crate) fn assume(&self, need: Need<'_>) {
-        let (mut state, now) = (self.lock(), self.clock.since_boot());
+        let mut state = self.lock();
+        let now = self.clock.since_boot();
         if self.applies_to(need.mount) && state.leases.find(need, now).is_none() {
             if state.phase != Phase::Open {
                 (state.phase, state.floor) = (Phase::Changing, now + SETTLING_WAIT_MAX);
@@ -55,7 +57,8 @@ impl Interests {
     async fn register(&self, mount: &Mount, needs: &[Need<'_>]) {
         let settled = pin!(self.settled.notified());
         let must_wait = {
-            let (mut state, now) = (self.lock(), self.clock.since_boot());
+            let mut state = self.lock();
+            let now = self.clock.since_boot();
             state.phase == Phase::Changing
                 && needs.iter().any(|it| state.leases.find(*it, now).is_none())
         };
@@ -98,7 +101,8 @@ impl Interests {
         unused: impl FnOnce(&State, Duration) -> Vec<Topic>,
     ) {
         let _learning = mount.history.lock();
-        let (mut state, now) = (self.lock(), self.clock.since_boot());
+        let mut state = self.lock();
+        let now = self.clock.since_boot();
         let Some(mut requests) = state.requests(now) else { return };
         let sequence = state.sequence;
         for topic in unused(&state, now) {
@@ -106,7 +110,8 @@ impl Interests {
             requests.about(topic).holds.push((topic, Duration::ZERO));
         }
         if !requests.is_empty() {
-            let (this, mount) = (Arc::clone(self), Arc::clone(mount));
+            let this = Arc::clone(self);
+            let mount = Arc::clone(mount);
             TaskKind::Release.spawn(async move { this.send(&mount, &requests).await });
         }
     }
@@ -122,7 +127,8 @@ impl State {
 
     /// Begins the requests of an operation with those for the leases that it lacks.
     pub(super) fn lease_requests(&mut self, needs: &[Need<'_>], now: Duration) -> Option<Requests> {
-        let (mut requests, mut planned) = (self.requests(now)?, BTreeSet::new());
+        let mut requests = self.requests(now)?;
+        let mut planned = BTreeSet::new();
         for need in needs {
             let early = Need { lifetime: need.lifetime + RENEWAL_LEAD, ..*need };
             if self.leases.find(early, now).is_none() {

@@ -132,7 +132,8 @@ mod tests {
         for (freshness, name, seconds) in
             [(None, "a", 120), (None, DATA, 108_000), (Some(10), DATA, 70), (Some(400), "a", 500)]
         {
-            let (mount, key) = (mount(freshness), Key::new(name).unwrap());
+            let mount = mount(freshness);
+            let key = Key::new(name).unwrap();
             let need = Need::file(&mount, &key);
             assert_eq!(Leases::default().plan(need), (need.topic(), seconds * SECOND));
         }
@@ -140,7 +141,9 @@ mod tests {
 
     #[test]
     fn a_lease_covers_an_answer_only_if_it_outlasts_it() {
-        let (mount, key, mut leases) = (mount(None), Key::new("a").unwrap(), Leases::default());
+        let mount = mount(None);
+        let key = Key::new("a").unwrap();
+        let mut leases = Leases::default();
         let need = Need::file(&mount, &key);
         leases.grant((need.topic(), 1), (SECOND, 120 * SECOND), SECOND);
         assert_eq!(leases.find(need, 59 * SECOND), Some(SECOND));

@@ -61,7 +61,8 @@ impl Registry {
     /// Replaces a node's declaration and interests, unless a later declaration has arrived.
     /// Returns whether the node was registered until now.
     pub(super) fn declare(&mut self, declaration: &Declaration, now: Duration) -> bool {
-        let (id, mut previous_instance) = (declaration.id, None);
+        let id = declaration.id;
+        let mut previous_instance = None;
         if let Some(known) = self.declared.get(&id.node).copied() {
             let is_same_process = known.id.instance == id.instance;
             if (is_same_process && known.id.number >= id.number)
@@ -117,7 +118,8 @@ impl Registry {
             self.hold(*topic, Entry::lease(node, now.saturating_add(*lease), sequence), now)
         };
         let last_changes = request.holds.iter().map(hold).collect();
-        let (mut holders, mut tokens) = (Vec::new(), Vec::new());
+        let mut holders = Vec::new();
+        let mut tokens = Vec::new();
         for topic in &request.topics {
             let before = holders.len();
             let entries = self.entries.get(topic).into_iter().flatten();

@@ -99,7 +99,8 @@ impl Touched {
 
     /// The topics of files about which their holders are asked something.
     pub(crate) fn by_question<'a>(mount: &Mount, keys: impl Iterator<Item = &'a Key>) -> Self {
-        let (mut touched, topic) = (Self::default(), topic_of(&mount.record.name));
+        let mut touched = Self::default();
+        let topic = topic_of(&mount.record.name);
         for name in keys.map(Key::name) {
             touched.near.insert(topic(TopicKind::File, name));
             if touched.near.insert(topic(TopicKind::Directory, name)) {
@@ -125,7 +126,8 @@ pub(crate) fn outlasts(mount: &Mount, other: &Mount) -> bool {
 }
 
 fn lifetime_of(mount: &Mount, may_be_write_once: bool) -> Duration {
-    let (record, (age, grace)) = (&mount.record, mount.longest_freshness());
+    let record = &mount.record;
+    let (age, grace) = mount.longest_freshness();
     let extends = may_be_write_once && !record.is_freshness_chosen && !age.is_zero();
     let age = if extends { age.max(WRITE_ONCE_AGE_MAX) } else { age };
     age.saturating_add(grace).min(FOREVER)

@@ -111,13 +111,16 @@ impl Invalidator {
     async fn send_watermark(&self, mount: &Mount, peers: &Arc<dyn Peers>, to: Timestamp) {
         let touched = || Touched::by_watermark(mount, self.clock.timestamp().since(to));
         let audience = self.interests.audience(mount, &[], touched).await;
-        let (now, age) = (self.clock.elapsed(), self.clock.timestamp().since(to));
+        let now = self.clock.elapsed();
+        let age = self.clock.timestamp().since(to);
         let request = peer_request(mount, PeerOperation::Watermark(age));
         let mut awaited = Vec::new();
         for node in self.interests.select(&audience, peers.reachable()) {
             let late = Arc::clone(&mount.history.watermark.late_peers);
             let is_late = late.contains(node, now) || mount.unresponsive_peers.contains(node, now);
-            let (peers, request, clock) = (Arc::clone(peers), request.clone(), self.clock.clone());
+            let peers = Arc::clone(peers);
+            let request = request.clone();
+            let clock = self.clock.clone();
             let sent = TaskKind::Notification.spawn(async move {
                 tokio::select! {
                     _ = peers.send_request(node, request) => late.remove(node),

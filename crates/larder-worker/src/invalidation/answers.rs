@@ -98,7 +98,8 @@ impl Invalidator {
     /// something newer. The caller must have raised the watermark ([`Self::observe_page`]).
     pub(crate) fn cache_page(&self, mount: &Mount, key: ListKey, listed: &CachedListing) -> bool {
         let _learning = mount.history.lock();
-        let (timeline, sent) = (&mount.history.timeline, listed.sent);
+        let timeline = &mount.history.timeline;
+        let sent = listed.sent;
         if mount.forgets_answers_from(sent) {
             return false;
         }
@@ -171,7 +172,8 @@ impl Invalidator {
     /// message may have been delayed, so its version is not cached.
     pub(crate) fn expire_other_versions(&self, mount: &Mount, path: &Path, status: FileStatus) {
         let _learning = mount.history.lock();
-        let (state, now) = (PathState::Present(status), self.clock.timestamp());
+        let state = PathState::Present(status);
+        let now = self.clock.timestamp();
         let known = self.metadata.cached_metadata(path);
         self.listings.expire_contradicted(path, &state, now);
         if let Some(known) = known.filter(|it| !it.is_expired() && !agree(&it.state, &state)) {
@@ -184,7 +186,8 @@ impl Invalidator {
     /// Caches an answer, and returns whether it is the newest that this node knows.
     fn learn(&self, mount: &Mount, answer: FileAnswer<'_>) -> bool {
         let FileAnswer { path, state, is_leaf, sent, is_outdated, may_contradict } = answer;
-        let (timeline, known) = (&mount.history.timeline, self.metadata.cached_metadata(path));
+        let timeline = &mount.history.timeline;
+        let known = self.metadata.cached_metadata(path);
         let differs = known.as_ref().is_some_and(|known| !agree(&known.state, &state));
         let current = known.as_ref().filter(|known| !known.is_expired() && !differs);
         if let Some(current) = current {

@@ -49,7 +49,8 @@ impl Invalidator {
             // Cache the new version as already expired, so that the next access revalidates its
             // metadata without downloading its pages again.
             NewFileState::Version(version, length) => {
-                let (modified, execute_bits) = (UnixMillis(0), 0);
+                let modified = UnixMillis(0);
+                let execute_bits = 0;
                 let status =
                     FileStatus { length, version, modified, attributes: None, execute_bits };
                 Some((status, UnixMillis(0)))
@@ -81,7 +82,8 @@ fn certain_part(
     now: NewFileState,
     before: Option<&PathState>,
 ) -> NewFileState {
-    let (history, key) = (&mount.history, &path.key);
+    let history = &mount.history;
+    let key = &path.key;
     match (now, before) {
         // The name may refer to another store by now, or to this one again.
         _ if mount.is_retired() => NewFileState::Unknown,

@@ -33,7 +33,9 @@ impl Invalidator {
         let is_beyond =
             |key: &str| end.as_ref().is_some_and(|end| *key > **end && !key.starts_with(&**end));
         let mut after = Key::new(behind).ok().filter(|key| !key.as_str().is_empty());
-        let (mut step, mut scanned, mut is_newest) = (INITIAL_BATCH_SIZE, 0, true);
+        let mut step = INITIAL_BATCH_SIZE;
+        let mut scanned = 0;
+        let mut is_newest = true;
         while scanned < SCAN_MAX {
             let found = self.meta.statuses(&request.mount, &request.prefix, after.as_ref(), step);
             let Ok(found) = found else { break };
@@ -81,8 +83,8 @@ impl Invalidator {
         if known.state == PathState::Absent {
             return true;
         }
-        let (path, timeline) =
-            (Path::new(mount.record.name.clone(), key.clone()), &mount.history.timeline);
+        let path = Path::new(mount.record.name.clone(), key.clone());
+        let timeline = &mount.history.timeline;
         let mut has_conflict = self.listings.expire_contradicted(&path, &PathState::Absent, sent);
         let content = known.state.status().map(|status| mount.content_id(key, &status.version));
         if known.checked_at != UnixMillis(0) {

@@ -58,14 +58,16 @@ impl PlanGuard {
     ) -> Arc<Self> {
         let Resources { mounts, clock, .. } = resources.clone();
         let Foundation { metadata, router, invalidator, .. } = foundation.clone();
-        let (announced, served) = (AnnouncedVersions::default(), Arc::clone(&listing.served));
+        let announced = AnnouncedVersions::default();
+        let served = Arc::clone(&listing.served);
         Arc::new(Self { announced, mounts, clock, served, metadata, router, invalidator })
     }
 
     /// Records the file versions in a cached listing page that is about to be served to a query
     /// planner. Returns `false` if the page must be fetched from the store instead.
     pub(super) fn record_served(&self, mount: &Mount, listed: &CachedListing) -> bool {
-        let (name, entries) = (&mount.record.name, &listed.page.entries);
+        let name = &mount.record.name;
+        let entries = &listed.page.entries;
         if self.served.is_invalidated(name, listed.sent) {
             return false;
         }
@@ -96,7 +98,8 @@ impl PlanGuard {
         status: &FileStatus,
         span: RangeSpec,
     ) -> Result<()> {
-        let (mount, now) = (self.mounts.get(&path.mount)?, self.clock.now());
+        let mount = self.mounts.get(&path.mount)?;
+        let now = self.clock.now();
         if span == RangeSpec::All {
             self.served.remove_replaced(path);
         }
@@ -142,7 +145,8 @@ impl PlanGuard {
         announced: Announcement,
     ) -> PeerResponse {
         let Announcement { files, is_listed, .. } = announced;
-        let (name, now) = (&mount.record.name, self.clock.now());
+        let name = &mount.record.name;
+        let now = self.clock.now();
         let mut has_conflict = false;
         for (key, status) in files {
             let path = Path::new(name.clone(), key);

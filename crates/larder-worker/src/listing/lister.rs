@@ -301,7 +301,8 @@ impl Lister {
             let mut is_own = false;
             let work = |priority| {
                 is_own = true;
-                let (this, mount) = (Arc::clone(self), Arc::clone(mount));
+                let this = Arc::clone(self);
+                let mount = Arc::clone(mount);
                 this.fetch_listing(mount, key.clone(), (recency, requester), priority)
             };
             // Listings for jobs also run at foreground priority: one request covers a thousand
@@ -414,7 +415,9 @@ impl Lister {
         listed.has_unlisted_markers = mount.storage.has_unlisted_markers();
         self.drop_false_prefixes(mount, &mut listed.page, started).await;
         self.invalidator.interests.hold(&Need::page(mount, &key.1, &listed.page)).await;
-        let (request, before, age) = (&key.1, self.listings.get(key), started.since(listed.sent));
+        let request = &key.1;
+        let before = self.listings.get(key);
+        let age = started.since(listed.sent);
         let rise =
             self.invalidator.observe_page(mount, request, (before.as_ref(), &mut listed), age);
         if let Some(rise) = rise.filter(|_| requester == Requester::ThisNode) {
@@ -436,7 +439,8 @@ impl Lister {
     /// MinIO lists an object as a common prefix while it creates or deletes it. Drops each prefix
     /// that takes the place of a known file and has no key below it.
     async fn drop_false_prefixes(&self, mount: &Mount, page: &mut Arc<ListPage>, at: Timestamp) {
-        let (listed, priority) = (Arc::clone(page), Priority::new(Urgency::Foreground));
+        let listed = Arc::clone(page);
+        let priority = Priority::new(Urgency::Foreground);
         // The last name stays, since the next page continues from it.
         for prefix in listed.prefixes.iter().filter(|it| listed.reaches(it)) {
             let Some(Ok(key)) = prefix.strip_suffix('/').map(Key::new) else { continue };

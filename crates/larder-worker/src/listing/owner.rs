@@ -91,8 +91,8 @@ impl Lister {
         if self.listing_owner(mount, &request).is_some() {
             return Err(Error::invalid("this listing is owned by another node"));
         }
-        let (key, now) =
-            ((mount.history.generation.load(Ordering::SeqCst), request), self.clock.timestamp());
+        let key = (mount.history.generation.load(Ordering::SeqCst), request);
+        let now = self.clock.timestamp();
         let is_expired =
             self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, (&key.1, &it)));
         let since = if is_expired { now } else { now.before(age_max) };

@@ -10,7 +10,8 @@ use super::CachedListing;
 
 /// Returns whether `flat` shows that the store would still answer `request` with `listed`.
 pub(super) fn confirms(flat: &CachedListing, request: &ListRequest, listed: &ListPage) -> bool {
-    let (directory, after) = (request.prefix.as_str(), &*flat.coverage.after);
+    let directory = request.prefix.as_str();
+    let after = &*flat.coverage.after;
     if request.start != ListStart::Beginning || !after.is_empty() && after >= directory {
         return false;
     }
@@ -29,7 +30,8 @@ pub(super) fn confirms(flat: &CachedListing, request: &ListRequest, listed: &Lis
     if !is_within || listed.next.is_some() || request.delimiter.as_deref() != Some("/") {
         return false;
     }
-    let (mut files, mut prefixes) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut prefixes = Vec::new();
     for entry in below {
         let key = entry.key.as_str();
         match key[directory.len()..].find('/') {

@@ -149,7 +149,8 @@ impl ListingCache {
         if flat.coverage.is_start_unknown || first > last {
             return;
         }
-        let (by_prefix, mount) = (self.by_prefix.lock(), &request.mount);
+        let by_prefix = self.by_prefix.lock();
+        let mount = &request.mount;
         let within = by_prefix.cached.range(index_key(mount, first)..=index_key(mount, last));
         for key in within.flat_map(|(_, keys)| keys).filter(|key| key.0 == *generation) {
             if let Some(listed) = self.pages.peek(key)
@@ -170,7 +171,8 @@ impl ListingCache {
 
     /// Returns whether a page may be served whose prefix is directly in `directory`.
     pub(crate) fn has_pages(&self, mount: &MountName, directory: &str) -> bool {
-        let (by_prefix, first) = (self.by_prefix.lock(), index_key(mount, directory));
+        let by_prefix = self.by_prefix.lock();
+        let first = index_key(mount, directory);
         let mut from = first.clone();
         while let Some((prefix, keys)) = by_prefix.cached.range(from..).next()
             && let Some(rest) = prefix.strip_prefix(&*first)
@@ -198,7 +200,8 @@ impl ListingCache {
         state: &PathState,
         sent: Timestamp,
     ) -> bool {
-        let (name, mut has_conflict) = (path.key.as_str(), false);
+        let name = path.key.as_str();
+        let mut has_conflict = false;
         self.update_pages(path, |request, listed| {
             let differs = listed.conflicts_with(request, name, state.status());
             has_conflict |= differs && listed.received > sent;
@@ -217,8 +220,9 @@ impl ListingCache {
         let mut found = HashSet::new();
         let names = entries.iter().map(|entry| entry.key.as_str());
         let Some((first, last)) = names.clone().min().zip(names.max()) else { return found };
-        let (by_prefix, from, to) =
-            (self.by_prefix.lock(), index_key(mount, first), index_key(mount, last));
+        let by_prefix = self.by_prefix.lock();
+        let from = index_key(mount, first);
+        let to = index_key(mount, last);
         let above = by_prefix.prefixes_of(&from);
         let within = by_prefix.cached.range(from..=to).map(|(_, keys)| keys);
         for key in above.iter().map(|prefix| &by_prefix.cached[prefix]).chain(within).flatten() {
@@ -238,7 +242,8 @@ impl ListingCache {
     /// result of a change sent at some time is `known`, and expire otherwise. Returns whether one
     /// of them may be newer than that result.
     pub(crate) fn apply_change(&self, path: &Path, known: Option<(&PathState, Timestamp)>) -> bool {
-        let (name, mut has_conflict) = (path.key.as_str(), false);
+        let name = path.key.as_str();
+        let mut has_conflict = false;
         self.update_pages(path, |request, listed| {
             let conflicts = known.is_some_and(|(state, sent)| {
                 listed.received > sent && listed.conflicts_with(request, name, state.status())
@@ -325,7 +330,8 @@ mod tests {
     use super::*;
 
     fn status(version: &str) -> FileStatus {
-        let (version, modified) = (Version::new(version), UnixMillis(0));
+        let version = Version::new(version);
+        let modified = UnixMillis(0);
         FileStatus { length: 1, version, modified, attributes: None, execute_bits: 0 }
     }
 
@@ -356,7 +362,8 @@ mod tests {
             prefixes: prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(),
             next: next.map(str::to_owned),
         };
-        let (sent, received) = (Timestamp(1), Timestamp(3));
+        let sent = Timestamp(1);
+        let received = Timestamp(3);
         let end = next.and(page.last()).map(Arc::from);
         let coverage = ListingCoverage { after: after.into(), end, is_start_unknown: false };
         CachedListing {
@@ -388,7 +395,8 @@ mod tests {
 
     #[test]
     fn page_coverage_survives_removals() {
-        let (listings, flat) = (ListingCache::new(), ListRequest { max: 3, ..request("", None) });
+        let listings = ListingCache::new();
+        let flat = ListRequest { max: 3, ..request("", None) };
         let key = (0, flat.clone());
         let change = |name: &str, now| change(&listings, name, now);
         let keep =
@@ -446,7 +454,8 @@ mod tests {
 
     #[test]
     fn local_change_updates_cached_pages() {
-        let (listings, tree) = (ListingCache::new(), request("t/", Some("/")));
+        let listings = ListingCache::new();
+        let tree = request("t/", Some("/"));
         let key = (0, tree.clone());
         listings.insert(key.clone(), listed(&["t/b"], &["t/d/"], ("", None)));
         let change = |name: &str, now| change(&listings, name, now);
@@ -484,7 +493,8 @@ mod tests {
     #[test]
     fn change_expires_a_page_that_lists_the_file_as_a_prefix() {
         for now in [Some(status("1")), None] {
-            let (listings, key) = (ListingCache::new(), (0, request("t/", Some("/"))));
+            let listings = ListingCache::new();
+            let key = (0, request("t/", Some("/")));
             listings.insert(key.clone(), listed(&[], &["t/a/"], ("", None)));
             change(&listings, "t/a", now);
             assert!(listings.get(&key).is_none());
@@ -523,7 +533,8 @@ mod tests {
 
     #[test]
     fn expired_page_still_conflicts_with_an_overlapping_request() {
-        let (listings, path) = (ListingCache::new(), "/lake/t/a".parse().expect("a path"));
+        let listings = ListingCache::new();
+        let path = "/lake/t/a".parse().expect("a path");
         listings.insert((0, request("t/", None)), listed(&["t/a"], &[], ("", None)));
         let conflicts = |version, sent| {
             listings.expire_contradicted(

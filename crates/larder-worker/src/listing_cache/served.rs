@@ -200,7 +200,8 @@ impl ServedVersions {
         max_age: Duration,
         now: UnixMillis,
     ) -> ServedVersion {
-        let (length, version) = (status.length, self.version(status));
+        let length = status.length;
+        let version = self.version(status);
         ServedVersion {
             length,
             version,
@@ -262,7 +263,8 @@ mod tests {
     /// For each time in `reads`, returns whether a read is rejected. The file is listed at second
     /// 100 and overwritten at second `overwritten`.
     fn refused<const N: usize>(overwritten: i64, reads: [i64; N]) -> [bool; N] {
-        let (served, mount) = (ServedVersions::default(), MountName::new("lake").expect("legal"));
+        let served = ServedVersions::default();
+        let mount = MountName::new("lake").expect("legal");
         assert!(served.record(&mount, &[entry(0, "old", at(0))], MAX_AGE, at(100)));
         let new = entry(0, "new", at(overwritten));
         reads.map(|time| served.rejects(&mount, &new.key, &new.status, at(time)))
@@ -283,7 +285,8 @@ mod tests {
 
     #[test]
     fn full_table_rejects_pages_until_entries_expire() {
-        let (served, mount) = (ServedVersions::default(), MountName::new("lake").expect("legal"));
+        let served = ServedVersions::default();
+        let mount = MountName::new("lake").expect("legal");
         let entries: Vec<_> = (0..=FILES_MAX).map(|name| entry(name, "1", at(0))).collect();
         let (fitting, more) = entries.split_at(FILES_MAX);
         assert!(served.record(&mount, fitting, MAX_AGE, at(100)));

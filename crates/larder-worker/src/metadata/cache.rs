@@ -39,7 +39,8 @@ impl MetadataCache {
     /// Returns the last known metadata of a file, if it may be served while the store is
     /// unavailable.
     pub(crate) fn bridging_status(&self, path: &Path) -> Option<larder_core::FileStatus> {
-        let (mount, known) = (self.mounts.get(&path.mount).ok()?, self.cached_metadata(path)?);
+        let mount = self.mounts.get(&path.mount).ok()?;
+        let known = self.cached_metadata(path)?;
         match known.state {
             PathState::Present(status)
                 if mount

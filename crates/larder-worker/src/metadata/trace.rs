@@ -50,7 +50,8 @@ impl MetadataCache {
     /// since the fetch started, at mount generation `generation`, removes the pages instead.
     pub(crate) fn trace_fetched(&self, file: &FileVersion, length: u64, generation: u64) {
         if self.is_freed(file, generation) {
-            let (pages, content) = (Arc::clone(&self.pages), file.content_id());
+            let pages = Arc::clone(&self.pages);
+            let content = file.content_id();
             TaskKind::Maintenance.spawn_blocking(move || {
                 if let Err(error) = pages.remove(content) {
                     tracing::warn!(
@@ -61,7 +62,8 @@ impl MetadataCache {
                 }
             });
         } else if !self.is_traced(file) {
-            let (version, modified) = (file.version.clone(), UnixMillis(0));
+            let version = file.version.clone();
+            let modified = UnixMillis(0);
             let status =
                 FileStatus { length, version, modified, attributes: None, execute_bits: 0 };
             self.write_trace(&file.path, &status);

@@ -116,10 +116,12 @@ impl Fetcher {
         mut stream: StreamTracker,
     ) -> Result<()> {
         let FetchTask { file, fetch, .. } = task;
-        let (mut position, mut resumes) = (fetch.start, 0);
+        let mut position = fetch.start;
+        let mut resumes = 0;
         let mut intake = ChunkIntake::new(&self.budget);
         let mut pages = PageAssembler::new(position, fetch.content.length);
-        let (mut meter, mut disk_responsive) = (ThroughputMeter::default(), true);
+        let mut meter = ThroughputMeter::default();
+        let mut disk_responsive = true;
         loop {
             if disk_responsive && fetch.can_wait_for_disk() && self.is_disk_behind(fetch) {
                 suspend(&mut meter, &mut stream, &mut intake);
@@ -145,7 +147,8 @@ impl Fetcher {
                     let received = intake.take(&mut chunk, position, lease);
                     open.carry = chunk;
                     body = (received.end() < end).then_some(open);
-                    let (bytes, now) = (received.bytes.len() as u64, self.clock.elapsed());
+                    let bytes = received.bytes.len() as u64;
+                    let now = self.clock.elapsed();
                     if sender == BodySender::Store {
                         meter.record(bytes, now, &file.mount.cost);
                         let range = ByteRange::new(position, received.end());
@@ -261,9 +264,11 @@ impl Fetcher {
         };
         stream.count_only_for(&mount.streams);
         let range = ByteRange::new(range.start, end);
-        let (span, position) = (RangeSpec::Range(range), range.start);
+        let span = RangeSpec::Range(range);
+        let position = range.start;
         let condition = Condition::Match(file.version.clone());
-        let (started, requested_at) = (self.clock.elapsed(), self.clock.timestamp());
+        let started = self.clock.elapsed();
+        let requested_at = self.clock.timestamp();
         let storage = file.mount.storage.with_priority(&fetch.priority);
         let read = storage.read(&file.path.key, span, &condition).await;
         if read.is_ok() {
@@ -360,8 +365,10 @@ impl Fetcher {
                 bytes: page.bytes,
                 hold: Some(Box::new(page.leases)),
             };
-            let (settling, path) = (Arc::clone(fetch), Arc::clone(&path));
-            let (rules, revisions) = (Arc::downgrade(&self.rules), revisions.clone());
+            let settling = Arc::clone(fetch);
+            let path = Arc::clone(&path);
+            let rules = Arc::downgrade(&self.rules);
+            let revisions = revisions.clone();
             let runtime = runtime.clone();
             self.pages.put(page, move |outcome| {
                 drop(queued);

@@ -136,7 +136,8 @@ impl FetchTable {
         is_cached: impl FnOnce() -> bool,
     ) -> Option<(Arc<Fetch>, FetchReader)> {
         let mut table = TimedLock::FetchTable.time(self.0.lock());
-        let (content, first) = (fetch.content, PageIndex::at(fetch.start));
+        let content = fetch.content;
+        let first = PageIndex::at(fetch.start);
         let others = table.get(&content.id).map(Vec::as_slice).unwrap_or_default();
         let others = || others.iter().filter(|other| other.content == content);
         if others().any(|other| other.covers(first)) || is_cached() {
@@ -243,7 +244,8 @@ mod tests {
                 held.expect("no other fetch is in flight").0
             },
         ] {
-            let (fetches, resident) = (FetchTable::default(), Cell::new(LENGTH));
+            let fetches = FetchTable::default();
+            let resident = Cell::new(LENGTH);
             let page = ByteRange::new(3 * PAGE_SIZE, 4 * PAGE_SIZE);
             let gap = Gap { range: page, position: page.start, ..entire_file() };
             let JoinOutcome::Started(other, _) = fetches.join_or_start(gap, |end| end) else {

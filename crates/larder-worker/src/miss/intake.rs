@@ -127,10 +127,12 @@ mod tests {
     /// Feeds chunks of the given lengths. Returns the concatenated output chunks and the
     /// concatenated pages.
     async fn feed(budget: &MemoryBudget, bytes: &[u8], mut lengths: Vec<usize>) -> [Vec<u8>; 2] {
-        let (mut delivered, mut whole) = (Vec::new(), Vec::new());
+        let mut delivered = Vec::new();
+        let mut whole = Vec::new();
         let mut intake = ChunkIntake::new(budget);
         let mut pages = PageAssembler::new(0, bytes.len() as u64);
-        let (mut rest, mut position) = (bytes, 0);
+        let mut rest = bytes;
+        let mut position = 0;
         lengths.push(bytes.len());
         for length in lengths {
             let (chunk, behind) = rest.split_at(length.min(rest.len()));

@@ -194,7 +194,9 @@ impl Fetcher {
     /// read yet are recorded as unread on this node, so that their first read is not counted as a
     /// hit.
     fn peer_body(self: &Arc<Self>, reply: PieceReply, task: &FetchTask) -> FetchBody {
-        let (this, content, prediction) = (Arc::clone(self), task.fetch.content, task.prediction);
+        let this = Arc::clone(self);
+        let content = task.fetch.content;
+        let prediction = task.prediction;
         let bytes = reply.parts.try_filter_map(move |part| {
             ready(Ok(match part {
                 PiecePart::Bytes(bytes) => Some(bytes),
@@ -213,7 +215,8 @@ impl Fetcher {
         if task.retries_after(error) {
             return;
         }
-        let (path, source) = (&file.path, fetch.selector.source());
+        let path = &file.path;
+        let source = fetch.selector.source();
         tracing::debug!(%path, ?source, %error, "peer read failed; trying the next source");
         let next = match (
             fetch.selector.source(),

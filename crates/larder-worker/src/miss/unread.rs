@@ -185,7 +185,8 @@ mod tests {
 
     #[test]
     fn a_predicted_page_is_read_with_any_of_its_bytes() {
-        let (unread, id) = (UnreadBytes::default(), ContentId(1));
+        let unread = UnreadBytes::default();
+        let id = ContentId(1);
         let counts = || unread.scheduler.totals(Predictor::Sequential);
         add(&unread, id, ByteRange::new(0, PAGE_SIZE + 10), PAGE_SIZE);
         assert_eq!(counts(), (PAGE_SIZE, PAGE_SIZE), "the first page was asked for");
@@ -201,11 +202,14 @@ mod tests {
 
     #[test]
     fn each_fetched_byte_is_claimed_once() {
-        let (unread, random) = (UnreadBytes::default(), Random::seeded(3));
+        let unread = UnreadBytes::default();
+        let random = Random::seeded(3);
         let mut model = [[false; 300]; 2];
         for _ in 0..5_000 {
-            let (file, start) = (random.below(2), random.below(250));
-            let (content, end) = (ContentId(file.into()), start + random.below(50));
+            let file = random.below(2);
+            let start = random.below(250);
+            let content = ContentId(file.into());
+            let end = start + random.below(50);
             let bytes = &mut model[file as usize][start as usize..end as usize];
             let is_fetch = random.below(2) == 0;
             if is_fetch {
@@ -220,7 +224,8 @@ mod tests {
 
     #[test]
     fn the_oldest_ranges_are_dropped() {
-        let (unread, first_byte) = (UnreadBytes::default(), ByteRange::new(0, 1));
+        let unread = UnreadBytes::default();
+        let first_byte = ByteRange::new(0, 1);
         let count = 3 * RANGES_MAX as u128;
         (0..count).for_each(|file| add(&unread, ContentId(file), first_byte, 0));
         let is_unread = |file| unread.claim_bytes(ContentId(file), first_byte) == 1;

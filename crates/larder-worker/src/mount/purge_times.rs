@@ -25,7 +25,8 @@ impl PurgeTimes {
 
     /// Returns the time of the last purge that covered a file.
     pub(crate) fn last(&self, file: &Key) -> Option<UnixMillis> {
-        let (times, name) = (self.0.read(), file.name());
+        let times = self.0.read();
+        let name = file.name();
         let parents = name.match_indices('/').flat_map(|(at, _)| [&name[..at], &name[..=at]]);
         parents.chain(["", name]).filter_map(|key| times.get(key).copied()).max()
     }

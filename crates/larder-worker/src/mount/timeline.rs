@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn a_change_counts_for_the_file_and_every_prefix_of_it() {
-        let (timeline, key) = (Timeline::default(), Key::new("a/b/c").expect("legal"));
+        let timeline = Timeline::default();
+        let key = Key::new("a/b/c").expect("legal");
         assert_eq!(timeline.last_change(&key), Timestamp(0));
         timeline.record_change(&key, Timestamp(10));
         timeline.record_change(&key, Timestamp(9));

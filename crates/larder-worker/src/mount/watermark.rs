@@ -103,7 +103,8 @@ mod tests {
     #[test]
     fn age_is_never_overestimated_whatever_the_skew() {
         for skew in [-HOUR, 0, HOUR] {
-            let (watermark, clock) = (Watermark::default(), Clock::manual(UnixMillis(NOW)));
+            let watermark = Watermark::default();
+            let clock = Clock::manual(UnixMillis(NOW));
             let age_of = |age: i64| {
                 millis(watermark.minimum_age(UnixMillis(clock.now().0 + skew - age), &clock))
             };
@@ -117,14 +118,16 @@ mod tests {
 
     #[test]
     fn a_date_in_the_future_does_not_age_other_files() {
-        let (watermark, clock) = (Watermark::default(), Clock::manual(UnixMillis(NOW)));
+        let watermark = Watermark::default();
+        let clock = Clock::manual(UnixMillis(NOW));
         watermark.minimum_age(UnixMillis(2 * NOW), &clock);
         assert_eq!(watermark.minimum_age(UnixMillis(NOW - 1_000), &clock), Duration::ZERO);
     }
 
     #[test]
     fn a_store_clock_that_was_set_back_is_followed() {
-        let (watermark, clock) = (Watermark::default(), Clock::manual(UnixMillis(NOW)));
+        let watermark = Watermark::default();
+        let clock = Clock::manual(UnixMillis(NOW));
         watermark.minimum_age(clock.now(), &clock);
         clock.advance(READING_LIFETIME);
         assert_eq!(watermark.minimum_age(UnixMillis(NOW - HOUR), &clock), Duration::ZERO);

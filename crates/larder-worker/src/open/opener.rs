@@ -83,7 +83,8 @@ impl Opener {
             return Arc::clone(self).open_in_store(file(), Priority::new(intent.urgency)).await;
         }
         for attempt in 0..OPEN_ATTEMPTS_MAX {
-            let (this, file) = (Arc::clone(self), file());
+            let this = Arc::clone(self);
+            let file = file();
             let key = (path.clone(), owner, mount.history.generation.load(Ordering::SeqCst));
             let mut is_own = false;
             let work = |priority| {

@@ -69,8 +69,10 @@ impl Opener {
             return self.stat_strategy(mount, path, *intent).await;
         };
         let Some(owner) = *owner else { return locally(span) };
-        let (key, attributes) = (path.key.clone(), intent.attributes.is_some());
-        let (share, age_max) = (self.rules.share_of(path), self.age_max_at_peer(mount, path));
+        let key = path.key.clone();
+        let attributes = intent.attributes.is_some();
+        let share = self.rules.share_of(path);
+        let age_max = self.age_max_at_peer(mount, path);
         let request = PeerOperation::Open { key, span, attributes, share, age_max };
         let describe = || {
             let known = self.metadata.last_status(path);
@@ -218,7 +220,8 @@ impl Opener {
         intent: OpenIntent,
     ) -> Result<(PeerResponse, CacheOutcome)> {
         // The requester subtracts the age from the time of its request.
-        let (path, began) = (Path::new(mount.record.name.clone(), key), self.clock.steady());
+        let path = Path::new(mount.record.name.clone(), key);
+        let began = self.clock.steady();
         match self.open_file(mount, &path, intent).await {
             Ok(opened) if opened.outcome == CacheOutcome::StaleIfError => {
                 Err(Error::unavailable("the store is unavailable"))

@@ -125,7 +125,8 @@ impl Opener {
             (Ok(OpenResponse::Content(content)), _) => {
                 // Register the fetch first, so that a reader that finds the metadata also finds the
                 // fetch.
-                let (status, body) = (content.status.clone(), (content, requested_at.millis()));
+                let status = content.status.clone();
+                let body = (content, requested_at.millis());
                 let cause = (priority, prediction(file.intent, status.length));
                 let fetch = self.fetcher.adopt_body(mount, path, body, cause).map(Arc::new);
                 Ok(ResolvedFile { fetch, ..self.cache_opened(mount, path, status, requested_at) })
@@ -244,7 +245,8 @@ impl Opener {
             return Ok(response);
         };
         self.invalidator.drop_version(path, before.clone());
-        let (first, second) = (before.length, reported.length);
+        let first = before.length;
+        let second = reported.length;
         Err(Error::unavailable(format!(
             "the store reported two lengths for the same version of {path}: {first} and {second}"
         )))

@@ -157,7 +157,8 @@ impl CallBatcher {
         let mut calls = self.waiting.lock().remove(&node).unwrap_or_default();
         while !calls.is_empty() {
             let group: Vec<_> = calls.drain(..calls.len().min(CALLS_MAX)).collect();
-            let (peers, clock) = (Arc::clone(&peers), self.clock.clone());
+            let peers = Arc::clone(&peers);
+            let clock = self.clock.clone();
             TaskKind::Request.spawn(async move {
                 tokio::select! {
                     sent = send(&*peers, node, group) => if let Err(error) = sent {

@@ -45,7 +45,8 @@ pub(crate) struct Handover {
 impl Handover {
     pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
         let Resources { mounts, meta, pages, clock, .. } = resources.clone();
-        let (progress, router) = (HandoverState::default(), Arc::clone(&foundation.router));
+        let progress = HandoverState::default();
+        let router = Arc::clone(&foundation.router);
         Arc::new(Self { progress, mounts, meta, pages, clock, router })
     }
 

@@ -41,7 +41,8 @@ pub(crate) struct PeerRouter {
 
 impl PeerRouter {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
-        let (clock, batcher) = (resources.clock.clone(), CallBatcher::new(resources.clock.clone()));
+        let clock = resources.clock.clone();
+        let batcher = CallBatcher::new(resources.clock.clone());
         let clock_origin = Mutex::new((origin_of(&clock), Timestamp(0)));
         Arc::new(Self {
             peers: OnceLock::new(),
@@ -159,7 +160,8 @@ impl PeerRouter {
 
 /// Returns the ring slot at each multiple of the piece size in a file. An empty file has one.
 fn slots(mount: &Mount, key: &Key, length: u64) -> impl Iterator<Item = Slot> {
-    let (file, length) = (mount.file_id(key), length.min(FILE_LENGTH_MAX));
+    let file = mount.file_id(key);
+    let length = length.min(FILE_LENGTH_MAX);
     let pieces = 0..length.div_ceil(PIECE_SIZE).max(1);
     pieces.map(move |number| Piece::at(number * PIECE_SIZE, length).slot(file))
 }

@@ -428,7 +428,8 @@ impl ReadCursor {
     /// `position`.
     fn gap_for(&self, range: ByteRange, position: u64) -> Gap {
         let ahead_to = if self.read_ahead_limit() > 0 { range.end } else { 0 };
-        let (content, urgency) = (self.content, self.purpose.urgency());
+        let content = self.content;
+        let urgency = self.purpose.urgency();
         let join_distance_max = self.file.mount.cost.bandwidth_delay_product();
         let (source, piece_end) = self.source_at(position);
         let range = ByteRange::new(range.start, range.end.min(piece_end));

@@ -74,7 +74,8 @@ pub(super) struct FetchedRanges(Vec<ByteRange>);
 impl FetchedRanges {
     /// Adds a requested range, and drops ranges that end before `position`.
     pub(super) fn add(&mut self, range: ByteRange, position: u64) {
-        let (mut start, mut end) = (range.start, range.end);
+        let mut start = range.start;
+        let mut end = range.end;
         self.0.retain(|known| {
             let touches = known.start <= end && start <= known.end;
             if touches {

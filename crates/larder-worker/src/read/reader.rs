@@ -65,7 +65,8 @@ impl Reader {
         contents: &Arc<ContentReader>,
     ) -> Arc<Self> {
         let Resources { mounts, pages, advisor, clock, .. } = resources.clone();
-        let (fetcher, opener) = (Arc::clone(fetcher), Arc::clone(opener));
+        let fetcher = Arc::clone(fetcher);
+        let opener = Arc::clone(opener);
         let contents = Arc::clone(contents);
         Arc::new(Self { mounts, pages, advisor, clock, fetcher, opener, contents })
     }
@@ -98,7 +99,9 @@ impl Reader {
         cursor.far_ahead = request.ahead;
         cursor.set_initial_fetch(opened.fetch);
         let outcome = cursor.outcome(opened.outcome);
-        let (path, content, ahead) = (&request.path, cursor.content, cursor.ahead);
+        let path = &request.path;
+        let content = cursor.content;
+        let ahead = cursor.ahead;
         listener.on_read(ObservedRead {
             mount: &mount,
             path,
@@ -150,7 +153,8 @@ impl Reader {
         status: &FileStatus,
     ) -> Result<()> {
         let content = mount.content(&request.path.key, status);
-        let (pages, suspects) = (Arc::clone(&self.pages), request.suspects.clone());
+        let pages = Arc::clone(&self.pages);
+        let suspects = request.suspects.clone();
         let dropped = unblock(move || pages.verify(content, &suspects)).await??;
         tracing::warn!(path = %request.path, dropped, "pages failed checksum verification");
         Ok(())
@@ -162,11 +166,12 @@ impl Reader {
     pub(crate) fn count_repeated(&self, repeated: &RepeatedReads) {
         // The mount may have been removed in the meantime.
         let Ok(mount) = self.mounts.get(&repeated.mount) else { return };
-        let (mut hits, mut hit_bytes) = (0, 0);
+        let mut hits = 0;
+        let mut hit_bytes = 0;
         let observer = repeated.observer.as_deref();
         for range in &repeated.ranges {
-            let (bytes, store_bytes) =
-                (range.length(), self.fetcher.unread.claim_bytes(repeated.content, *range));
+            let bytes = range.length();
+            let store_bytes = self.fetcher.unread.claim_bytes(repeated.content, *range);
             if store_bytes == 0 {
                 (hits, hit_bytes) = (hits + 1, hit_bytes + bytes);
                 continue;
@@ -198,7 +203,9 @@ impl Reader {
         let mount = self.mounts.get(&request.path.mount)?;
         let content = mount.content(&request.path.key, &request.status);
         let length = content.length;
-        let (path, all, outcome) = (&request.path, ByteRange::new(0, length), CacheOutcome::Hit);
+        let path = &request.path;
+        let all = ByteRange::new(0, length);
+        let outcome = CacheOutcome::Hit;
         listener.on_read(ObservedRead {
             mount: &mount,
             path,

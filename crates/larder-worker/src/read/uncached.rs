@@ -66,7 +66,8 @@ impl UncachedReader {
         let Content { status, body, range } =
             open((&mount, &priority), &path, span, &condition).await?;
         let condition = Condition::Match(status.version.clone());
-        let (position, end) = (range.start, range.end);
+        let position = range.start;
+        let end = range.end;
         let rest =
             ResumableBody { mount, priority, path, condition, body, position, end, resumes: 0 };
         let body = try_unfold(rest, |mut rest| async move {

@@ -81,7 +81,9 @@ impl PageInheritance {
         {
             return false;
         }
-        let (pages, path, length) = (Arc::clone(&self.pages), path.clone(), new.length);
+        let pages = Arc::clone(&self.pages);
+        let path = path.clone();
+        let length = new.length;
         let renaming = tokio::task::spawn_blocking(move || {
             pages.rename(candidate.old, FileContent { id: candidate.new, length })
         });
@@ -108,7 +110,8 @@ impl PageInheritance {
         if old.version == new.version {
             return None;
         }
-        let (before, now) = (Fingerprint::parse(&old.version)?, Fingerprint::parse(&new.version)?);
+        let before = Fingerprint::parse(&old.version)?;
+        let now = Fingerprint::parse(&new.version)?;
         let [old, new_id] =
             [&old.version, &new.version].map(|version| mount.content_id(&path.key, version));
         if !now.may_equal(&before)

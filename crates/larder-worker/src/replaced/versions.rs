@@ -38,8 +38,10 @@ impl ReplacedVersions {
         copies: &Arc<Copies>,
     ) -> Arc<Self> {
         let Resources { mounts, pages, clock, .. } = resources.clone();
-        let (readers, listeners) = (ActiveReaders::default(), Listeners::default());
-        let (metadata, copies) = (Arc::clone(metadata), Arc::clone(copies));
+        let readers = ActiveReaders::default();
+        let listeners = Listeners::default();
+        let metadata = Arc::clone(metadata);
+        let copies = Arc::clone(copies);
         Arc::new(Self { readers, listeners, mounts, pages, clock, metadata, copies })
     }
 
@@ -54,7 +56,9 @@ impl ReplacedVersions {
             return;
         }
         self.metadata.write_trace(path, &old);
-        let (this, clock, path) = (Arc::downgrade(self), self.clock.clone(), path.clone());
+        let this = Arc::downgrade(self);
+        let clock = self.clock.clone();
+        let path = path.clone();
         TaskKind::Maintenance.spawn(async move {
             let mut pause = PAUSE_MIN;
             let this = loop {
@@ -82,7 +86,8 @@ impl ReplacedVersions {
     /// Removes the pages of a version, unless a copy of it takes them over.
     async fn remove_replaced_pages(self: Arc<Self>, file: CachedFile) {
         self.copies.hand_over(&file).await;
-        let (pages, content) = (Arc::clone(&self.pages), file.content.id);
+        let pages = Arc::clone(&self.pages);
+        let content = file.content.id;
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || pages.remove(content)).await {
             tracing::warn!(
                 %content,

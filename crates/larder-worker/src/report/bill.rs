@@ -37,9 +37,10 @@ impl Bill<'_> {
     /// Returns the price of the hits, less that of what a program without a cache would not have
     /// asked for: loads, the cache's own listings, and prefetches that nobody has read.
     pub(super) fn net_savings(&self) -> Option<f64> {
-        let (prices, counters) = (self.mount.record.prices?, &self.mount.counters);
-        let (prefetch, (fetched, unread)) =
-            (self.totals(Cause::Prefetch), self.metrics.prefetch.grand_totals());
+        let prices = self.mount.record.prices?;
+        let counters = &self.mount.counters;
+        let prefetch = self.totals(Cause::Prefetch);
+        let (fetched, unread) = self.metrics.prefetch.grand_totals();
         let prefetched =
             prices.cost((prefetch.requests - prefetch.lists) as f64, prefetch.read_bytes as f64);
         let expenses = prices

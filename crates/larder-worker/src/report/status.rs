@@ -67,7 +67,8 @@ impl Reporter {
 
     pub(crate) fn handle_report(&self) -> WorkerReport {
         self.directories.update_advisor_capacity();
-        let (usage, now) = (self.pages.usage(), self.clock.now());
+        let usage = self.pages.usage();
+        let now = self.clock.now();
         let counted = || usage.iter().filter(|disk| disks::is_in_service(disk));
         let sum = |part: fn(&larder_pages::DiskUsage) -> u64| counted().map(part).sum();
         let (prefetched_bytes, prefetched_unread_bytes) = self.metrics.prefetch.grand_totals();

@@ -138,8 +138,8 @@ impl Loader {
         path: Path,
         part: ByteRange,
     ) -> Result<LoadReply> {
-        let (attributes, predictor) =
-            (Some(MissingAttributes::Checksums), Some(Predictor::Siblings));
+        let attributes = Some(MissingAttributes::Checksums);
+        let predictor = Some(Predictor::Siblings);
         let span = if part.end < PIECE_SIZE / 2 { RangeSpec::All } else { RangeSpec::Range(part) };
         let intent = OpenIntent { attributes, span: Some(span), predictor, ..METADATA };
         let opened = self.opener.open_file(mount, &path, intent).await?;
@@ -218,7 +218,8 @@ impl Loader {
                 });
             }
         }
-        let (content, fetched_bytes) = (cursor.content, cursor.from_store);
+        let content = cursor.content;
+        let fetched_bytes = cursor.from_store;
         drop(cursor);
         if is_requested {
             mount.counters.load_requests.inc_by(fetched_bytes.div_ceil(SEGMENT_SIZE));
@@ -258,9 +259,10 @@ impl Loader {
         peers: &Arc<dyn Peers>,
         request: LoadRequest,
     ) -> Result<LoadReply> {
-        let (path, requested_at) = (request.path.clone(), self.clock.timestamp());
-        let (share, slot) =
-            (self.rules.share_of(&path), Piece::at(0, 0).slot(mount.file_id(&path.key)));
+        let path = request.path.clone();
+        let requested_at = self.clock.timestamp();
+        let share = self.rules.share_of(&path);
+        let slot = Piece::at(0, 0).slot(mount.file_id(&path.key));
         let (status, first) = match peers.settled_owner(slot).await {
             None => self.load_first_locally(mount, path.clone()).await?,
             Some(owner) => match self.router.load_first_on_peer(mount, owner, &path, share).await {
@@ -293,7 +295,8 @@ impl Loader {
             Some(part) => self.opener.open_pinned(&path, &part.status),
             None => self.opener.open_file(mount, &path, intent).await?,
         };
-        let (path, status) = (&path, &status);
+        let path = &path;
+        let status = &status;
         let checked = self.checked_for_peers(mount, path, status, checked);
         let share = self.rules.share_of(path);
         let file =
@@ -366,7 +369,8 @@ impl Loader {
 
     /// Returns the bytes of a version on all nodes together, up to its length.
     async fn stored_bytes(&self, mount: &Mount, path: &Path, status: &FileStatus) -> u64 {
-        let (content, all) = (mount.content(&path.key, status), ByteRange::new(0, status.length));
+        let content = mount.content(&path.key, status);
+        let all = ByteRange::new(0, status.length);
         let holders = self.router.holders_of((mount, path, status), None).await;
         let there: u64 = holders.iter().map(|it| it.bytes).sum();
         status.length.min(self.resident_bytes(content, all) + there)

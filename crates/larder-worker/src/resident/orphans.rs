@@ -64,7 +64,8 @@ impl OrphanRemover {
         // List the cached files before scanning the metadata, so that data cached during the scan
         // is not mistaken for orphans.
         let contents = self.pages.contents()?;
-        let (mut has_status, mut walk) = (vec![false; contents.len()], SweepCursor::default());
+        let mut has_status = vec![false; contents.len()];
+        let mut walk = SweepCursor::default();
         loop {
             self.meta.sweep(&mut walk, BATCH_SIZE, |path, known| {
                 let mount = self

@@ -117,8 +117,10 @@ impl RemoteFile<'_> {
     /// its request for that piece. Returns `None` if that owner fails.
     async fn load_current(&self) -> Result<Option<LoadReply>> {
         let Self { loader, mount, path, .. } = *self;
-        let (requested_at, checked) = (loader.clock.timestamp(), loader.clock.steady());
-        let (owner, share) = (self.owner(Piece::at(0, 0)).await?, loader.rules.share_of(path));
+        let requested_at = loader.clock.timestamp();
+        let checked = loader.clock.steady();
+        let owner = self.owner(Piece::at(0, 0)).await?;
+        let share = loader.rules.share_of(path);
         let Ok((status, first)) = loader.router.load_first_on_peer(mount, owner, path, share).await
         else {
             return Ok(None);
@@ -134,7 +136,8 @@ impl RemoteFile<'_> {
     }
 
     async fn load_part(&self, part: &LoadPart, checked: UnixMillis) -> Result<LoadReply> {
-        let (Self { loader, mount, path, .. }, status) = (self, &part.status);
+        let Self { loader, mount, path, .. } = self;
+        let status = &part.status;
         let checked = loader.checked_for_peers(mount, path, status, checked);
         let share = loader.rules.share_of(path);
         let file =

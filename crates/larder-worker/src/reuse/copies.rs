@@ -73,7 +73,8 @@ impl Copies {
         sinks: &Arc<PageSinks>,
     ) -> Arc<Self> {
         let Resources { pages, clock, .. } = resources.clone();
-        let (table, rules) = (Mutex::default(), Arc::clone(rules));
+        let table = Mutex::default();
+        let rules = Arc::clone(rules);
         let sinks = Arc::clone(sinks);
         Arc::new(Self { table, pages, clock, rules, sinks })
     }
@@ -154,7 +155,8 @@ impl Copies {
             drop(renaming.read().await);
         }
         self.unlink(source.content.id);
-        let (from, heir) = (source.content, self.heir(source.content.id));
+        let from = source.content;
+        let heir = self.heir(source.content.id);
         let Some((Link { copy, renaming, .. }, sink)) = heir else { return };
         let rules = self.rules.current();
         if rules.cache_decision(&source.path, None) == rules.cache_decision(&copy.path, None) {

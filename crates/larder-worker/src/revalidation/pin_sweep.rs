@@ -48,7 +48,8 @@ impl PinSweeper {
         lister: &Arc<Lister>,
     ) -> Arc<Self> {
         let Resources { mounts, pages, clock, .. } = resources.clone();
-        let (rules, lister) = (Arc::clone(rules), Arc::clone(lister));
+        let rules = Arc::clone(rules);
+        let lister = Arc::clone(lister);
         Arc::new(Self { pins: Mutex::default(), mounts, pages, rules, lister, clock })
     }
 
@@ -62,7 +63,8 @@ impl PinSweeper {
         if std::mem::replace(&mut pins.entry(directory.clone()).or_default().is_checking, true) {
             return;
         }
-        let (this, clock) = (Arc::downgrade(self), self.clock.clone());
+        let this = Arc::downgrade(self);
+        let clock = self.clock.clone();
         spawn_service(async move {
             clock.sleep(CHECK_DELAY).await;
             if let Some(this) = this.upgrade() {
@@ -101,8 +103,8 @@ impl PinSweeper {
 
     /// Caching a page releases the pinned files that it lacks.
     async fn sweep(&self, directory: &Path) -> Result<()> {
-        let (mount, name) =
-            (self.mounts.get(&directory.mount)?, directory.key.as_str().trim_end_matches('/'));
+        let mount = self.mounts.get(&directory.mount)?;
+        let name = directory.key.as_str().trim_end_matches('/');
         let mut request = ListRequest {
             mount: directory.mount.clone(),
             prefix: if name.is_empty() { String::new() } else { format!("{name}/") },

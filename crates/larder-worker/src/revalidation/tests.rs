@@ -24,7 +24,8 @@ impl Model {
     fn new(keys: impl Iterator<Item = String>) -> Self {
         let mut keys: Vec<_> = keys.collect();
         keys.sort();
-        let (checked, now) = (vec![Duration::ZERO; keys.len()], 100 * PERIOD);
+        let checked = vec![Duration::ZERO; keys.len()];
+        let now = 100 * PERIOD;
         Self {
             planner: Planner::default(),
             keys,

@@ -118,7 +118,8 @@ impl RuleEngine {
         pins: Option<(PinnedFiles, &[Path])>,
     ) -> Result<()> {
         let _guard = self.active.update_lock.lock();
-        let (is_clustered, is_reload) = (self.router.cluster().is_some(), pins.is_none());
+        let is_clustered = self.router.cluster().is_some();
+        let is_reload = pins.is_none();
         rules.extend(self.active.current().by_length.iter().filter(|rule| stays(rule)).cloned());
         let (pinned, changed) = pins.unwrap_or_else(|| (self.current().pinned.clone(), &[]));
         rules.extend(pinned.rules.iter().cloned());
@@ -158,7 +159,8 @@ impl RuleEngine {
     }
 
     pub(crate) fn rule_report(&self, rule: &Rule) -> RuleReport {
-        let (rules, mut report) = (self.current(), rule.report());
+        let rules = self.current();
+        let mut report = rule.report();
         for usage in
             self.pages.class_usage().iter().filter(|it| rules.counts_for(it.class, &rule.path))
         {
@@ -178,7 +180,8 @@ impl RuleEngine {
         if paths.is_empty() {
             return Ok(());
         }
-        let (engine, revision) = (Arc::downgrade(self), self.active.revision());
+        let engine = Arc::downgrade(self);
+        let revision = self.active.revision();
         let task = move || {
             if let Err(error) = reclassify(&engine, revision, &paths) {
                 tracing::warn!(%error, "failed to apply the rules to cached data");

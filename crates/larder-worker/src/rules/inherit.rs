@@ -124,7 +124,8 @@ pub(super) fn class_of(stated: &Rule, inherited: Option<ClassRule>, fraction: f6
         false => limit,
     };
     let own_size = |size: Option<ByteSize>| size.map(|it| own(it.0));
-    let (class, inherited): (ContentClass, _) = (stated.class(), inherited.unwrap_or_default());
+    let class: ContentClass = stated.class();
+    let inherited = inherited.unwrap_or_default();
     let pin_account = stated.pin.map(|_| PinAccount { id: class, entitled_bytes: 0 });
     ClassRule {
         class,

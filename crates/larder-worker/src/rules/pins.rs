@@ -54,9 +54,12 @@ impl PinnedDirectory {
 
 impl PinnedFiles {
     pub(crate) fn new<'a>(names: Vec<String>, files: impl Iterator<Item = &'a Path>) -> Self {
-        let (rule, hasher) = (Rule::new(RulePath::PINNED_TABLES), RandomState::new());
+        let rule = Rule::new(RulePath::PINNED_TABLES);
+        let hasher = RandomState::new();
         let hashes = Arc::new(files.map(|path| hasher.hash_one(path)).collect());
-        let (directories, rules, owns) = (Vec::new(), Vec::new(), Arc::new(|_: &Path| true));
+        let directories = Vec::new();
+        let rules = Vec::new();
+        let owns = Arc::new(|_: &Path| true);
         Self {
             rule,
             names,
@@ -81,7 +84,8 @@ impl PinnedFiles {
             pin_account: Some(PinAccount { id, entitled_bytes }),
             ..ClassRule::default()
         };
-        let (mut classes, mut shared_bytes) = (Vec::new(), self.table_bytes);
+        let mut classes = Vec::new();
+        let mut shared_bytes = self.table_bytes;
         for directory in &mut self.directories {
             if classes.len() < room {
                 directory.class = id.member(FileId::of_uri(&directory.path.to_string()).0 as u64);

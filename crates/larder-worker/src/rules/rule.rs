@@ -183,7 +183,8 @@ impl Rule {
     /// share are evicted only after those without one.
     pub fn share((key, (bytes, is_cluster_wide)): (String, (u64, bool))) -> Self {
         let priority = is_cluster_wide.then_some(Priority::High);
-        let (quota, path) = (Some(ByteSize(bytes)), RulePath::for_access_key(key));
+        let quota = Some(ByteSize(bytes));
+        let path = RulePath::for_access_key(key);
         Self { quota, priority, is_cluster_wide, ..Self::new(path) }
     }
 
@@ -234,8 +235,10 @@ impl Rule {
     /// as in that release.
     pub(crate) fn digest(&self) -> u64 {
         let Self { path, pin, ttl, quota, quota_files, freshness, stale_if_error, .. } = self;
-        let (cache, prefetch) = (self.is_cached(), self.prefetch != Some(false));
-        let (priority, table) = (self.priority.unwrap_or_default(), self.table.unwrap_or_default());
+        let cache = self.is_cached();
+        let prefetch = self.prefetch != Some(false);
+        let priority = self.priority.unwrap_or_default();
+        let table = self.table.unwrap_or_default();
         let added = match (freshness, stale_if_error, self.inherits) {
             (None, None, true) => String::new(),
             added => format!("{added:?}"),

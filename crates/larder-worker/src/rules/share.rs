@@ -40,7 +40,8 @@ impl RuleEngine {
 
     /// Returns the room for new pages of `path` in a cache of `capacity` bytes.
     pub(crate) fn room_of(&self, path: &Path, capacity: u64) -> Room {
-        let (rules, decision) = (self.current(), self.cache_decision(path));
+        let rules = self.current();
+        let decision = self.cache_decision(path);
         let class = |class| rules.classes().iter().find(|it| it.class == class).copied();
         let own = if let CacheDecision::Cache(it) = decision { class(it) } else { None };
         let own = own.unwrap_or_default();

@@ -108,10 +108,8 @@ fn a_rule_changes_only_the_settings_that_it_names() {
         Rule { ttl: day, ..rule("/lake/tmp/kept") },
     ])
     .unwrap();
-    let (outer, inner) = (
-        class_of(&rules, "/lake/a/f", None).unwrap(),
-        class_of(&rules, "/lake/a/b/c/f", None).unwrap(),
-    );
+    let outer = class_of(&rules, "/lake/a/f", None).unwrap();
+    let inner = class_of(&rules, "/lake/a/b/c/f", None).unwrap();
     assert_eq!((inner.ttl, inner.quota_bytes, outer.ttl), (day, Some(100), None));
     assert_eq!(inner.quota_account, outer.quota_account, "both count against one quota");
     assert_eq!(rules.find(&"/lake/a/b/c/f".parse().unwrap()).unwrap().rule.prefetch, Some(false));

@@ -41,7 +41,8 @@ impl LeafResolver {
         stats: &Arc<StatResolver>,
     ) -> Arc<Self> {
         let Foundation { rules, metadata, invalidator, .. } = foundation.clone();
-        let (mounts, lister) = (Arc::clone(&resources.mounts), Arc::clone(lister));
+        let mounts = Arc::clone(&resources.mounts);
+        let lister = Arc::clone(lister);
         let stats = Arc::clone(stats);
         let meta = Arc::clone(&resources.meta);
         Arc::new(Self { mounts, meta, rules, metadata, invalidator, lister, stats })

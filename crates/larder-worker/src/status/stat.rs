@@ -58,7 +58,8 @@ impl StatResolver {
 
     pub(crate) async fn handle_stat(&self, request: StatRequest) -> Result<StatReply> {
         let mount = self.mounts.get(&request.path.mount)?;
-        let (attributes, from_store) = (request.attributes, request.now);
+        let attributes = request.attributes;
+        let from_store = request.now;
         let intent = OpenIntent { attributes, from_store, ..OpenIntent::STAT };
         if let Some(known) = self.opener.open_from_cache(&mount, &request.path, intent) {
             return Ok(self.stat_reply(&mount, &known?));

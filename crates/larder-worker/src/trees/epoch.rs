@@ -57,10 +57,12 @@ impl TreeRun {
         self.wait_for(|it| self.may_bet() && is_shuffled(it)).await?;
         let survey = self.survey().await?;
         self.reserve(survey.likely).await?;
-        let (root, Amount { files, bytes }) = (&self.root.path, survey.likely);
+        let root = &self.root.path;
+        let Amount { files, bytes } = survey.likely;
         tracing::debug!(%root, files, bytes, "prefetching a tree");
         self.with_tree(|it| it.phase = Phase::Loading)?;
-        let (_loading, mut loads) = (self.announce_loads(), Loads::default());
+        let _loading = self.announce_loads();
+        let mut loads = Loads::default();
         self.load_in_passes(&survey, &mut loads).await;
         loads.finish().await;
         self.wait_for(|_| false).await
@@ -79,7 +81,8 @@ impl TreeRun {
 
     /// Counts the tree's files, unless the cache can't keep them.
     async fn survey(&self) -> Option<Survey> {
-        let (mut walk, mut survey) = (self.walk(), Survey::default());
+        let mut walk = self.walk();
+        let mut survey = Survey::default();
         let TreeResources { surveys, clock, .. } = &*self.shared;
         let mut earlier = surveys.latest(&self.root, clock.elapsed());
         let mut pages = 0;
@@ -120,7 +123,8 @@ impl TreeRun {
         let kinds = self.with_tree(|it| it.sample.kinds())?;
         let mut positions = Positions::default();
         for entry in &page.entries {
-            let (path, length) = (self.path_of(&entry.key), loaded_part(entry.status.length).end);
+            let path = self.path_of(&entry.key);
+            let length = loaded_part(entry.status.length).end;
             if !self.is_own(&path, length) {
                 continue;
             }
@@ -183,7 +187,8 @@ impl TreeRun {
                 tree.left_out = survey.skipped.iter().cloned().collect();
                 (tree.read.files, tree.spread.entered)
             })?;
-            let (mut pass, mut after) = (Pass::default(), None);
+            let mut pass = Pass::default();
+            let mut after = None;
             while let Some(files) = self.cached_files(&mut after) {
                 let kinds = self.with_tree(|it| it.sample.kinds())?;
                 for (path, content) in files {

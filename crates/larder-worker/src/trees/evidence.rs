@@ -276,7 +276,8 @@ impl Trees {
 
     /// Forgets the directories with the fewest reads, if there are too many.
     fn make_room(&mut self) {
-        let (mut reads_min, is_full) = (1, self.by_root.len() >= TREES_MAX);
+        let mut reads_min = 1;
+        let is_full = self.by_root.len() >= TREES_MAX;
         while is_full && self.by_root.len() > TREES_MAX / 2 {
             reads_min *= 2;
             self.by_root.retain(|_, it| it.phase != Phase::Unstarted || it.read.files >= reads_min);
@@ -286,10 +287,8 @@ impl Trees {
 
 impl Tree {
     fn count(&mut self, key: &Key, read: FirstRead, now: Duration) {
-        let (unread, loaded) = (
-            self.files.saturating_sub(self.read.files),
-            self.loaded.files.saturating_sub(self.hits),
-        );
+        let unread = self.files.saturating_sub(self.read.files);
+        let loaded = self.loaded.files.saturating_sub(self.hits);
         if unread > 0 {
             self.expected_hits += (loaded as f64 / unread as f64).min(1.0);
         }

@@ -129,7 +129,8 @@ impl TreePrefetcher {
 impl ReadListener for TreePrefetcher {
     fn on_read(&self, read: ObservedRead<'_>) {
         let ObservedRead { mount, path, content, range, outcome, .. } = read;
-        let (shared, unread) = (&self.shared, &self.shared.fetcher.unread);
+        let shared = &self.shared;
+        let unread = &self.shared.fetcher.unread;
         let is_first = matches!(outcome, CacheOutcome::Miss | CacheOutcome::Part)
             || unread.overlaps(content.id, range);
         let is_sampled = range.start == 0 && content.id.0.is_multiple_of(HIT_SAMPLING.into());
@@ -141,8 +142,8 @@ impl ReadListener for TreePrefetcher {
         // A reader that sends batches or announces its files needs no guesses.
         let predictor = unread.predictor(content.id, range);
         let is_planned = BatchScope::current().is_some() || predictor == Some(Predictor::Announced);
-        let (now, was_prefetched) =
-            (shared.clock.elapsed(), predictor == Some(Predictor::Siblings));
+        let now = shared.clock.elapsed();
+        let was_prefetched = predictor == Some(Predictor::Siblings);
         if is_planned
             || !shared.is_eligible(mount, path, content.length)
             || !self.completes_file(&read, was_prefetched || !is_first, now)
@@ -154,7 +155,8 @@ impl ReadListener for TreePrefetcher {
         if !is_first {
             return shared.trees.lock().record_hits(&file, HIT_SAMPLING, now);
         }
-        let (length, is_listed) = (loaded_part(content.length).end, self.walks.includes(path, now));
+        let length = loaded_part(content.length).end;
+        let is_listed = self.walks.includes(path, now);
         let due = shared.trees.lock().record_read(
             &file,
             FirstRead { length, is_listed, was_prefetched },

@@ -197,8 +197,9 @@ impl TreeRun {
     }
 
     fn load_file(&self, file: Wanted) -> impl Future<Output = (Wanted, Outcome)> + use<> {
-        let (shared, mount, reader) =
-            (Arc::clone(&self.shared), Arc::clone(&self.mount), self.root.reader.clone());
+        let shared = Arc::clone(&self.shared);
+        let mount = Arc::clone(&self.mount);
+        let reader = self.root.reader.clone();
         async move {
             let Wanted { path, content, is_for_later, directory } = &file;
             let _held =

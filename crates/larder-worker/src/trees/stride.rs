@@ -45,7 +45,8 @@ struct Upcoming {
 impl TreeRun {
     pub(super) async fn follow_stride(&self) -> Option<()> {
         self.wait_for(|it| it.sample.is_ordered()).await?;
-        let (_loading, mut loads) = (self.announce_loads(), Loads::default());
+        let _loading = self.announce_loads();
+        let mut loads = Loads::default();
         self.load_at_stride(&mut loads).await;
         loads.finish().await;
         None
@@ -59,7 +60,8 @@ impl TreeRun {
             pages: 0,
             has_listed: false,
         };
-        let (mut reads, mut started_to) = (0, None);
+        let mut reads = 0;
+        let mut started_to = None;
         loop {
             self.wait_for(|it| it.read.files >= reads + READS_PER_STEP && it.sample.is_ordered())
                 .await?;
@@ -75,8 +77,8 @@ impl TreeRun {
             self.list_upcoming(&mut upcoming, &recent, reads).await?;
             let files_max = FILES_AHEAD_MAX.min(reads as usize / 2);
             for entry in self.next_files(&upcoming.files, &recent, &kinds, files_max) {
-                let (path, content) =
-                    (self.path_of(&entry.key), self.mount.content(&entry.key, &entry.status));
+                let path = self.path_of(&entry.key);
+                let content = self.mount.content(&entry.key, &entry.status);
                 if Some(&entry.key) > started_to.as_ref()
                     && !self.is_charged(entry)
                     && !self.shared.has(content)
@@ -101,7 +103,8 @@ impl TreeRun {
         recent: &[Key],
         reads: u64,
     ) -> Option<()> {
-        let (first, last) = (recent.first()?, recent.last()?);
+        let first = recent.first()?;
+        let last = recent.last()?;
         let has_left = upcoming.files.back().is_none_or(|it| it.key < *first);
         if has_left || upcoming.begun_after.as_ref().is_some_and(|it| last <= it) {
             upcoming.files.clear();

@@ -17,7 +17,8 @@ fn tree(files: usize, width: usize) -> Vec<Path> {
 }
 
 fn shuffled(files: &[Path], seed: u64) -> Vec<Path> {
-    let (random, mut order) = (Random::seeded(seed), files.to_vec());
+    let random = Random::seeded(seed);
+    let mut order = files.to_vec();
     order.sort_by_cached_key(|_| random.next());
     order
 }
@@ -37,8 +38,11 @@ struct Run<'a> {
 
 /// Returns the number of fetched files after each read, and the misses.
 fn replay(files: &[Path], trace: &[Path], is_listed: bool) -> (Vec<usize>, usize) {
-    let (mut trees, mut cached, mut runs) = (Trees::default(), BTreeSet::new(), BTreeMap::new());
-    let (mut fetched, mut misses) = (Vec::new(), 0);
+    let mut trees = Trees::default();
+    let mut cached = BTreeSet::new();
+    let mut runs = BTreeMap::new();
+    let mut fetched = Vec::new();
+    let mut misses = 0;
     for file in trace {
         let was_prefetched = !cached.insert(file);
         misses += usize::from(!was_prefetched);
@@ -111,7 +115,8 @@ fn no_reader_that_has_not_listed_pays_for_more_than_8_times_its_files() {
 
 #[test]
 fn nested_trees_share_the_bytes_that_a_read_allows() {
-    let (mut trees, file) = (Trees::default(), of_owner(&tree(1, 1)[0]));
+    let mut trees = Trees::default();
+    let file = of_owner(&tree(1, 1)[0]);
     trees.record_read(
         &file,
         FirstRead { length: 10, is_listed: true, was_prefetched: false },

@@ -66,7 +66,8 @@ fn first(root: &Path) -> ListRequest {
 }
 
 fn cached_pages(lister: &Lister, mount: &Mount, root: &Path) -> Option<Vec<Arc<ListPage>>> {
-    let (mut pages, mut pending) = (Vec::new(), vec![(root.clone(), ListStart::Beginning)]);
+    let mut pages = Vec::new();
+    let mut pending = vec![(root.clone(), ListStart::Beginning)];
     while let Some((directory, start)) = pending.pop() {
         let page = lister.fresh_page(mount, ListRequest::for_directory(&directory, start))?.page;
         pending.extend(page.next.clone().map(|token| (directory, ListStart::Token(token))));

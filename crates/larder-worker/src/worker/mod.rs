@@ -139,7 +139,8 @@ impl Worker {
             stores.iter().for_each(|store| store.storage.hide_directory(&disk.path));
         }
         let advisor = CacheSizeAdvisor::new(disks::capacity(&pages), stores.len(), clock.clone());
-        let (advisor, mounts) = (Arc::new(advisor), Arc::new(WorkerMounts::new(stores, &metrics)));
+        let advisor = Arc::new(advisor);
+        let mounts = Arc::new(WorkerMounts::new(stores, &metrics));
         let walks = Arc::default();
         let resources =
             Resources { id, mounts, meta, pages, advisor, walks, budget, clock, metrics };
@@ -216,7 +217,8 @@ impl Worker {
     /// Returns the task that catches up after a freeze, repeats the notifications that peers have
     /// missed, and declares this node's interests. It must run for as long as the worker has peers.
     pub fn keep_peers_consistent(&self) -> impl Future<Output = ()> + use<> {
-        let (catch_up, interests) = (Arc::clone(&self.catch_up), Arc::clone(&self.interests));
+        let catch_up = Arc::clone(&self.catch_up);
+        let interests = Arc::clone(&self.interests);
         let open_files = Arc::clone(&self.renames).keep_interests();
         async move {
             tokio::join!(catch_up.run(), interests.keep_declared(), open_files);

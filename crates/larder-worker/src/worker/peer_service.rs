@@ -194,7 +194,8 @@ impl Worker {
     }
 
     fn shared_mount(&self, request: &PeerRequest) -> Result<Arc<Mount>> {
-        let (mount, name) = (self.mounts.get(&request.mount)?, &request.mount);
+        let mount = self.mounts.get(&request.mount)?;
+        let name = &request.mount;
         if !mount.record.is_shared || mount.record.location_id() != request.location_id {
             return Err(Error::invalid(format!(
                 "mount '{name}' is not shared or refers to a different location on this node"

@@ -33,7 +33,9 @@ impl Worker {
         let files: Vec<_> = files.collect();
         let mut pinned = PinnedFiles::new(names.collect(), files.iter().map(|it| &it.path));
         pinned.table_bytes = files.iter().map(|it| it.length).sum();
-        let (mounts, meta, router) = (self.mounts.clone(), self.meta.clone(), self.router.clone());
+        let mounts = self.mounts.clone();
+        let meta = self.meta.clone();
+        let router = self.router.clone();
         pinned.owns = Arc::new(move |path| {
             let length =
                 meta.status(path).ok().flatten().and_then(|it| Some(it.state.status()?.length));
@@ -59,7 +61,8 @@ impl Worker {
         &self,
         RoomRequest { path, key, pins, is_everywhere, zone }: RoomRequest<'_>,
     ) -> Option<(u64, String)> {
-        let (rules, own) = (self.rules.current(), self.serving_capacity().max(1));
+        let rules = self.rules.current();
+        let own = self.serving_capacity().max(1);
         let is_shared = self.mounts.get(&path.mount).ok()?.record.is_shared;
         let local = || if is_shared { self.cluster_capacity() } else { (own, 1) };
         let (total, nodes) = zone.map_or_else(local, |it| (it.capacity_bytes, it.owners));

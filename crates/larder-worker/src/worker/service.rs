@@ -65,7 +65,8 @@ impl Worker {
 impl ReadService for Worker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         self.catch_up.wait().await;
-        let (path, is_opened) = (request.path.clone(), request.pinned.is_none());
+        let path = request.path.clone();
+        let is_opened = request.pinned.is_none();
         let reply = self.reader.handle_read(request, &self.trees).await?;
         self.record_read(&path, is_opened, &reply.head);
         Ok(reply)

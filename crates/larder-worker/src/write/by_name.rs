@@ -34,7 +34,8 @@ impl Writer {
         if !call.is_write() {
             return self.mounts.get(&path.mount)?.storage.namespace_call(path.key, call).await;
         }
-        let (mount, this) = (self.mounts.writable_mount(&path.mount)?, Arc::clone(self));
+        let mount = self.mounts.writable_mount(&path.mount)?;
+        let this = Arc::clone(self);
         let fence = MoveGuard::removal_fence();
         run_to_completion(async move {
             let started = this.clock.timestamp();
@@ -122,7 +123,8 @@ impl Writer {
         }
         let EntryOperation::Rename { from, .. } = call else { return Vec::new() };
         // The files in a renamed directory keep their versions.
-        let (name, prefix) = (&path.mount, format!("{from}/"));
+        let name = &path.mount;
+        let prefix = format!("{from}/");
         let known = self.meta.statuses(name, &prefix, None, INVALIDATED_MAX).unwrap_or_default();
         let linked = known.into_iter().filter_map(|(old, _)| {
             let key =

@@ -114,7 +114,8 @@ impl ChangePublisher {
     /// Has all nodes revalidate files before their next use.
     pub(crate) async fn expire(self: &Arc<Self>, mount: Arc<Mount>, keys: Vec<Key>) {
         self.expire_locally(&mount, &keys).await;
-        let (this, in_flight) = (Arc::clone(self), self.notifier.in_flight.enter());
+        let this = Arc::clone(self);
+        let in_flight = self.notifier.in_flight.enter();
         let notified = async move {
             let _in_flight = in_flight;
             let touched = || Touched::by_change(&mount, keys.iter());
@@ -187,7 +188,8 @@ impl ChangePublisher {
     /// revalidated after a crash. Only the first change waits for the write.
     async fn persist_change_marker(&self, mount: &Mount) {
         let persist = || async {
-            let (meta, name) = (Arc::clone(&self.meta), mount.record.name.clone());
+            let meta = Arc::clone(&self.meta);
+            let name = mount.record.name.clone();
             let task = tokio::task::spawn_blocking(move || meta.record_mount_change(&name));
             tokio::select! {
                 // A panic in the task has already been reported.

@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn changes_beyond_a_limit_become_their_mount() {
-        let (mut log, mount) = (ChangeLog::default(), MountName::new("lake").expect("legal"));
+        let mut log = ChangeLog::default();
+        let mount = MountName::new("lake").expect("legal");
         let keys: Vec<_> =
             (0..CHANGES_MAX).map(|n| Key::new(&n.to_string()).expect("legal")).collect();
         log.append(&mount, &keys[..1], Timestamp(1));
@@ -131,8 +132,10 @@ mod tests {
 
     #[test]
     fn a_backlog_that_keeps_growing_becomes_its_mount() {
-        let (mut log, mount) = (ChangeLog::default(), MountName::new("lake").expect("legal"));
-        let (mut backlog, peer) = (Backlog::default(), WorkerId(1));
+        let mut log = ChangeLog::default();
+        let mount = MountName::new("lake").expect("legal");
+        let mut backlog = Backlog::default();
+        let peer = WorkerId(1);
         for (time, numbers, expected) in [(1, 0..10, 10), (2, 5..CHANGES_MAX + 1, 1), (3, 0..2, 1)]
         {
             let keys = numbers.map(|n| Key::new(&n.to_string()).expect("legal"));

@@ -130,7 +130,9 @@ impl PreconditionChecker {
         if mount.storage.is_s3() && only_if.is_none() {
             return (body, taken);
         }
-        let (this, mount, path) = (Arc::clone(self), Arc::clone(mount), path.clone());
+        let this = Arc::clone(self);
+        let mount = Arc::clone(mount);
+        let path = path.clone();
         let slot = Arc::clone(&taken);
         let end = stream::once(async move {
             let lock = mount.storage.lock(&path.key).await;

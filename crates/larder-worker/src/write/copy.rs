@@ -25,8 +25,8 @@ impl Writer {
         request: &CopyRequest,
     ) -> Result<Option<PreconditionKind>> {
         let CopyRequest { from, to, only_if, source, .. } = request;
-        let (origin, mount) =
-            (self.mounts.get(&from.mount)?, self.mounts.writable_mount(&to.mount)?);
+        let origin = self.mounts.get(&from.mount)?;
+        let mount = self.mounts.writable_mount(&to.mount)?;
         let are_s3 = origin.storage.is_s3() && mount.storage.is_s3();
         if from.mount != to.mount && !(are_s3 && origin.record.endpoint == mount.record.endpoint) {
             return Ok(None);
@@ -44,8 +44,8 @@ impl Writer {
         let (Some(guard), Some(source)) = (guard, request.source.clone()) else {
             return Err(Error::unsupported("the store can't make this copy"));
         };
-        let (origin, mount) =
-            (self.mounts.get(&request.from.mount)?, self.mounts.get(&request.to.mount)?);
+        let origin = self.mounts.get(&request.from.mount)?;
+        let mount = self.mounts.get(&request.to.mount)?;
         let request = Box::pin(complete_request(&origin, request, &source)).await?;
         let this = Arc::clone(self);
         self.run_change(&Arc::clone(&mount), request.to.key.clone(), async move {
@@ -61,7 +61,8 @@ impl Writer {
         (source, guard): (&FileStatus, PreconditionKind),
     ) -> Result<FileStatus> {
         let CopyRequest { from, to, only_if, is_bulk, .. } = request;
-        let (checker, urgency) = (&self.preconditions, urgency(*is_bulk));
+        let checker = &self.preconditions;
+        let urgency = urgency(*is_bulk);
         // A mounted directory does its own check for a job, which ignores the hard link count.
         let precondition = only_if.as_ref().filter(|_| !(*is_bulk && mount.storage.is_directory()));
         let check = checker.local_precondition(mount, to, precondition, (guard, *is_bulk)).await;
@@ -129,7 +130,8 @@ async fn copy_version(
     }
     let none = Default::default();
     let attributes = attributes.as_ref().or(status.attributes.as_deref()).unwrap_or(&none);
-    let (store, urgency) = (&origin.storage, urgency(*is_bulk));
+    let store = &origin.storage;
+    let urgency = urgency(*is_bulk);
     let from = CopyOrigin { store, key: &from.key, status, attributes, urgency };
     let copied =
         mount.storage.copy_from(from, &to.key, store_precondition(only_if.as_ref())).await?;
@@ -148,7 +150,8 @@ async fn copy_current(
     if let Some(cached) = &mut cached {
         cached.expect_copy(None);
     }
-    let (store, over) = (mount.storage.foreground(), store_precondition(only_if.as_ref()));
+    let store = mount.storage.foreground();
+    let over = store_precondition(only_if.as_ref());
     let copied = store.copy(&from.key, &to.key, attributes.as_ref(), over).await?;
     if let Some(cached) = cached.filter(|it| it.length() == copied.length) {
         cached.share_with((mount, to), &copied.version).await;

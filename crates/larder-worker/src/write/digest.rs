@@ -76,7 +76,8 @@ impl Digests {
             return None;
         }
         let _permit = self.running.acquire().await.ok()?;
-        let (mut hasher, mut position) = (Md5::new(), range.start);
+        let mut hasher = Md5::new();
+        let mut position = range.start;
         while position < range.end {
             let next = ByteRange::new(position, range.end.min(position + SEGMENT_SIZE));
             // The pages may pass from the holder to the content itself at any time.
@@ -120,7 +121,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_stalled_digest_delays_a_copy_by_a_fraction_of_its_time() {
-        let (clock, task) = (Clock::manual(UnixMillis(0)), tokio::spawn(std::future::pending()));
+        let clock = Clock::manual(UnixMillis(0));
+        let task = tokio::spawn(std::future::pending());
         let digest = PendingDigest { task, clock: clock.clone(), started: clock.elapsed() };
         clock.advance(Duration::from_secs(8));
         let mut finish = pin!(digest.finish());

@@ -291,7 +291,8 @@ impl Forwarder {
         match effect {
             Effect::Abort { upload } => drop(self.uploads.remove(mount, upload)),
             Effect::Complete { key, upload, parts, etag } => {
-                let (upload, manifest) = ((mount, key, &**upload), (&**parts, etag.as_deref()));
+                let upload = (mount, key, &**upload);
+                let manifest = (&**parts, etag.as_deref());
                 let cached = self.uploads.complete(upload, manifest, document).await;
                 if let Some((version, length)) = cached {
                     return vec![(key.clone(), NewFileState::Version(version, length))];

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn a_directory_lock_drains_the_changes_below_it_and_holds_back_new_ones() {
-        let (mut table, rename) = (LockTable::default(), lock(MoveKind::Directory, "a/", "b/"));
+        let mut table = LockTable::default();
+        let rename = lock(MoveKind::Directory, "a/", "b/");
         let begin = |table: &mut LockTable, file: &str, now| {
             table.begin_change(ChangeKind::Write, &[file.into()], now)
         };

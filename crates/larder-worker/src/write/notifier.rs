@@ -45,7 +45,8 @@ pub(crate) struct Notifier {
 impl Notifier {
     pub(crate) fn new(resources: &Resources, interests: &Arc<Interests>) -> Arc<Self> {
         let Resources { mounts, clock, .. } = resources.clone();
-        let (log, redelivering) = (Mutex::default(), Mutex::default());
+        let log = Mutex::default();
+        let redelivering = Mutex::default();
         let in_flight = InFlightCounter::default();
         let router = Arc::clone(&interests.router);
         let interests = Arc::clone(interests);
@@ -62,7 +63,8 @@ impl Notifier {
         operation: fn(Vec<Key>) -> PeerOperation,
     ) {
         let Some(peers) = self.router.peers(mount) else { return };
-        let (time, reachable) = (self.append(peers, mount, &keys), peers.reachable());
+        let time = self.append(peers, mount, &keys);
+        let reachable = peers.reachable();
         let mut current: HashSet<_> = reachable.iter().copied().collect();
         let is_mount = keys.iter().any(Key::is_root);
         let mut nodes =
@@ -131,7 +133,8 @@ impl Notifier {
         log.add_peers(&reachable);
         for node in reachable {
             if log.has_missed(node) && self.redelivering.lock().insert(node) {
-                let (this, peers) = (Arc::clone(self), Arc::clone(peers));
+                let this = Arc::clone(self);
+                let peers = Arc::clone(peers);
                 TaskKind::Notification.spawn(async move { this.redeliver(&peers, node).await });
             }
         }

@@ -130,7 +130,8 @@ impl BodyCacher {
         let clock = self.provisional.sink.clock.clone();
         wait_for_commit(&clock, content.length, 0, async move {
             self.seal().await;
-            let (provisional, writes) = (&self.provisional, PendingWrites::new());
+            let provisional = &self.provisional;
+            let writes = PendingWrites::new();
             if content.length > SMALL_FILE_MAX {
                 provisional.assign(whole.from.id, &[whole], content).await;
             }
@@ -179,7 +180,8 @@ impl BodyCacher {
 
 impl BodyGuard {
     fn add_chunk(&self, mut chunk: Bytes) {
-        let (cacher, length) = (&self.0, chunk.len() as u64);
+        let cacher = &self.0;
+        let length = chunk.len() as u64;
         let mut state = cacher.state.lock();
         let mut position = state.position;
         state.position += length;

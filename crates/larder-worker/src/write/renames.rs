@@ -83,7 +83,8 @@ impl Renames {
     }
 
     async fn follow(self: Arc<Self>, lock: MoveLock, all: Vec<Rename>, applied: Arc<SetOnce<()>>) {
-        let (mut steps, listeners) = (Vec::new(), &self.publisher.replaced.listeners);
+        let mut steps = Vec::new();
+        let listeners = &self.publisher.replaced.listeners;
         listeners.for_each(|listener| steps.extend(all.iter().filter_map(|it| listener.apply(it))));
         let _guards = join_all(steps).await;
         _ = applied.set(());
@@ -93,7 +94,8 @@ impl Renames {
 
     /// Returns the step in each mount that has both names, except the one that makes the rename.
     fn translate(&self, lock: &MoveLock) -> Option<Vec<Rename>> {
-        let (rename, mounts) = (lock.rename.as_ref()?, &self.resources.mounts);
+        let rename = lock.rename.as_ref()?;
+        let mounts = &self.resources.mounts;
         let source = mounts.get(&rename.from.mount).ok()?;
         let is_own = lock.node == self.resources.id;
         let in_mount = |other: Arc<Mount>| {

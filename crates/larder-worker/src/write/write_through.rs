@@ -57,7 +57,8 @@ impl WriteCache {
     /// Returns a temporary version name that cannot collide with a store's version or with another
     /// write, even across restarts.
     pub(super) fn temporary_version(&self) -> Version {
-        let (time, number) = (self.clock.now().0, self.names.next());
+        let time = self.clock.now().0;
+        let number = self.names.next();
         Version::new(format!("\u{1}{time:x}-{number:x}"))
     }
 }

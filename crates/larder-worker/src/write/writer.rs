@@ -96,8 +96,8 @@ impl Writer {
             };
             let _permit = mount.storage.acquire_write_permit().await;
             let urgency = urgency(is_bulk);
-            let (store, started) =
-                (mount.storage.with_priority(&Priority::new(urgency)), this.clock.timestamp());
+            let store = mount.storage.with_priority(&Priority::new(urgency));
+            let started = this.clock.timestamp();
             let over = store_precondition(only_if.as_ref());
             let (first, at_end) = if is_first { (check, None) } else { (None, check) };
             let written = async {
@@ -142,7 +142,8 @@ impl Writer {
         let guard = self.locks.begin_change(&mount, keys, ChangeKind::Removal).await?;
         let fence = MoveGuard::removal_fence();
         run_to_completion(async move {
-            let (_guard, mut _writes) = (guard, None);
+            let _guard = guard;
+            let mut _writes = None;
             if is_checked_first {
                 let peers = this.publisher.interested_peers(&mount, &path.key).await;
                 let lock =
@@ -154,7 +155,8 @@ impl Writer {
                 mount.storage.foreground().stat(&path.key).await?;
             }
             let _permit = mount.storage.acquire_write_permit().await;
-            let (started, urgency) = (this.clock.timestamp(), urgency(removal.is_bulk));
+            let started = this.clock.timestamp();
+            let urgency = urgency(removal.is_bulk);
             let remove = mount.storage.remove(&path.key, &removal.only_if, urgency);
             let removed = fenced(fence, remove.map(|it| mount.record_result(it)).boxed()).await;
             if may_have_changed(&removed) {

@@ -27,7 +27,9 @@ async fn stat_at_store(fixture: &WorkerFixture, key: &str) -> Result<FileStatus,
 
 /// Has a peer pass on what the store told it a minute ago.
 async fn relay_old_answer(fixture: &WorkerFixture, key: &str, status: FileStatus) {
-    let (path, age, range) = (path(key), 60 * SECOND, ByteRange::new(0, status.length));
+    let path = path(key);
+    let age = 60 * SECOND;
+    let range = ByteRange::new(0, status.length);
     // The version may be gone, which only the load notices.
     _ = send(
         fixture,
@@ -78,7 +80,8 @@ async fn two_lengths_for_one_version_fail_only_one_request() {
 #[tokio::test]
 async fn an_absence_is_outdated_by_any_new_version_that_no_peer_has_reported() {
     for how in ["listed", "rewritten", "reported"] {
-        let (options, clock) = (options(HOUR), FixtureOptions::default().clock);
+        let options = options(HOUR);
+        let clock = FixtureOptions::default().clock;
         let store = Arc::new(MemoryStore::new("lake", clock.clone()));
         let storage = Some(MountedStore::bare(Arc::clone(&store) as _));
         let fixture = WorkerFixture::new(FixtureOptions { clock, storage, ..options });

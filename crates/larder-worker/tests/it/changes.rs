@@ -81,7 +81,8 @@ async fn cached_data_after_a_gap_is_not_refetched() {
     while fixture.read("file", tail).await.unwrap().0.outcome != CacheOutcome::Revalidated {
         tokio::task::yield_now().await;
     }
-    let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let moved = fixture.store.bytes();
     assert!(fixture.read("file", RangeSpec::All).await.unwrap().1 == bytes);
     assert_eq!(fixture.store.requests() - requests, 1);
     let moved = fixture.store.bytes() - moved;

@@ -185,7 +185,8 @@ impl CountingStore {
         let mut is_first = true;
         body.then(move |chunk| {
             let is_first = std::mem::take(&mut is_first);
-            let (clock, link) = (clock.clone(), link.clone());
+            let clock = clock.clone();
+            let link = link.clone();
             async move {
                 if let Some(link) = link {
                     link.chunk(number, is_first).await;

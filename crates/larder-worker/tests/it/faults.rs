@@ -64,7 +64,8 @@ async fn failed_request_is_not_retried_by_the_worker() {
 #[tokio::test]
 async fn a_pinned_version_is_never_mixed_with_another() {
     let fixture = WorkerFixture::new(FixtureOptions::default());
-    let (old, new) = (random_bytes(300_000, 1), random_bytes(300_000, 2));
+    let old = random_bytes(300_000, 1);
+    let new = random_bytes(300_000, 2);
     let pinned = fixture.put("file", &old);
     let first_page = RangeSpec::Range(ByteRange::new(0, PAGE_SIZE));
     fixture.read("file", first_page).await.unwrap();

@@ -138,7 +138,8 @@ fn mounted(
         requests_per_second: Some(rate),
         bytes_per_second: None,
     };
-    let (mount, clock) = (MountName::new("lake").unwrap(), options.clock.clone());
+    let mount = MountName::new("lake").unwrap();
+    let clock = options.clock.clone();
     let metrics = Arc::clone(metrics);
     let share = Budgets::default().share(
         "kitchen",

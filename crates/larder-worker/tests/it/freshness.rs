@@ -27,7 +27,8 @@ async fn expired_metadata_is_revalidated_without_a_download() {
     fixture.clock.advance(Duration::from_secs(60));
     assert_eq!(fixture.read("file", RangeSpec::All).await.unwrap().0.outcome, CacheOutcome::Hit);
     fixture.clock.advance(Duration::from_secs(1));
-    let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let moved = fixture.store.bytes();
     let (head, got) = fixture.read("file", RangeSpec::All).await.unwrap();
     assert_eq!(head.outcome, CacheOutcome::Revalidated);
     assert!(got == bytes);
@@ -39,7 +40,8 @@ async fn expired_metadata_is_revalidated_without_a_download() {
 #[tokio::test]
 async fn overwrite_is_seen_after_expiry_with_one_request() {
     let fixture = WorkerFixture::new(options(Freshness::MaxAge(Duration::from_secs(60))));
-    let (old, new) = (random_bytes(500_000, 1), random_bytes(300_000, 2));
+    let old = random_bytes(500_000, 1);
+    let new = random_bytes(300_000, 2);
     fixture.put("file", &old);
     fixture.worker.load(LoadRequest::whole(path("file"))).await.unwrap();
     fixture.put("file", &new);

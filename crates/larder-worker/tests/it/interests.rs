@@ -102,13 +102,15 @@ impl Peers for Link {
 impl Cluster {
     /// Starts the nodes, and gives them the time to register.
     async fn start(members: usize) -> Self {
-        let (store, clock) = (CountingStore::new(), FixtureOptions::default().clock);
-        let (workers, sent) = (OnceLock::new(), Mutex::default());
+        let store = CountingStore::new();
+        let clock = FixtureOptions::default().clock;
+        let workers = OnceLock::new();
+        let sent = Mutex::default();
         let network =
             Arc::new(Network { workers, members, is_lost: Mutex::new(|_, _| false), sent });
         let start = |id| {
-            let (clock, storage) =
-                (clock.clone(), Some(MountedStore::bare(Arc::clone(&store) as _)));
+            let clock = clock.clone();
+            let storage = Some(MountedStore::bare(Arc::clone(&store) as _));
             let options = FixtureOptions { is_shared: true, is_writable: true, ..<_>::default() };
             let node = WorkerFixture::new(FixtureOptions { id, clock, storage, ..options });
             node.worker.set_peers(Arc::new(Link(Arc::clone(&network), id)));
@@ -221,7 +223,8 @@ async fn a_commit_that_one_node_sees_outdates_the_absences_of_another() {
 async fn the_metadata_of_the_owner_is_used_unless_it_is_older_than_a_known_change() {
     const DATA: &str = "t/part-00000-3f2b8c1e-7a4d-4e9b-b6c0-5d1e8f2a9c47.parquet";
     let cluster = Cluster::start(NODES).await;
-    let (owner, reader) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let owner = &cluster.nodes[0];
+    let reader = &cluster.nodes[1];
     let length = async || {
         let request = StatRequest::new(path(DATA));
         reader.worker.stat(request).await.unwrap().status.length
@@ -245,6 +248,7 @@ async fn declarations_that_many_peers_refuse_are_repeated_less_often() {
         let receivers = cluster.take_sent(|it| matches!(it, PeerOperation::Declare(_)));
         receivers.into_iter().filter(|node| *node == NODES as u64).count() / NODES
     };
-    let (few, many) = (rounds(NODES + 1).await, rounds(NODES + 16).await);
+    let few = rounds(NODES + 1).await;
+    let many = rounds(NODES + 16).await;
     assert!(many > 0 && 2 * many < few, "{few} and {many}");
 }

@@ -132,7 +132,8 @@ async fn fresh_listing_is_served_during_an_outage() {
 
 /// Returns all names below `t/`, following continuation tokens.
 async fn list_all(fixture: &WorkerFixture) -> Vec<String> {
-    let (mut names, mut start) = (Vec::new(), ListStart::Beginning);
+    let mut names = Vec::new();
+    let mut start = ListStart::Beginning;
     loop {
         let delimiter = None;
         let request = ListRequest { start, delimiter, ..request(PLAIN) };
@@ -158,7 +159,8 @@ async fn files_that_are_removed_and_written_again_are_all_listed() {
     assert!(list_all(&fixture).await.is_empty());
     for name in &names {
         let body = futures::stream::iter([Ok(b"y".as_slice().into())]).boxed();
-        let (path, attributes) = (path(name), Attributes::default());
+        let path = path(name);
+        let attributes = Attributes::default();
         let request =
             WriteRequest { path, length: 1, body, attributes, only_if: None, is_bulk: false };
         fixture.worker.write(request).await.unwrap();
@@ -186,7 +188,8 @@ async fn range_read_matches_the_listed_version_or_fails() {
     let get = async |name: &str, span| {
         let request = ReadRequest { attributes: true, ..fixture::request(name, span) };
         let (head, bytes) = fixture.read_with(request).await.unwrap();
-        let (file, mut checked) = (path(name), None);
+        let file = path(name);
+        let mut checked = None;
         let mut check = fixture.worker.check_listed(&file, &head.status, span);
         while checked.is_none() {
             fixture.clock.advance(Duration::from_millis(100));
@@ -211,7 +214,8 @@ async fn range_read_that_finds_its_version_replaced_fails_once() {
     let range = |start| RangeSpec::Range(ByteRange::new(start, start + 3));
     fixture.read("a", range(0)).await.unwrap();
     let new = fixture.put("a", &vec![2; 9 << 20]);
-    let (file, uncached) = (path("a"), range(4 << 20));
+    let file = path("a");
+    let uncached = range(4 << 20);
     assert_eq!(fixture.read("a", uncached).await.unwrap_err().kind(), ErrorKind::Stale);
     assert_eq!(fixture.read("a", uncached).await.unwrap().1, [2; 3]);
     assert!(fixture.worker.check_listed(&file, &new, uncached).await.is_err());

@@ -126,7 +126,8 @@ pub(crate) async fn send(
     fixture: &WorkerFixture,
     operation: PeerOperation,
 ) -> Result<PeerResponse> {
-    let (mount, location_id) = (path("").mount, record(&options(HOUR)).location_id());
+    let mount = path("").mount;
+    let location_id = record(&options(HOUR)).location_id();
     fixture.worker.handle_request(PeerRequest { mount, location_id, operation, cause: None }).await
 }
 
@@ -151,7 +152,8 @@ async fn a_change_is_delivered_after_a_long_one_way_cut() {
 #[tokio::test]
 async fn a_mount_that_the_peer_refuses_does_not_hold_up_the_others() {
     let fixture = WorkerFixture::new(options(HOUR));
-    let (mut other, mut file) = (record(&options(HOUR)), path("refused"));
+    let mut other = record(&options(HOUR));
+    let mut file = path("refused");
     other.name = larder_core::MountName::new("attic").unwrap();
     other.uri = "s3://attic".into();
     file.mount = other.name.clone();

@@ -31,7 +31,8 @@ async fn sixty_four_readers_of_one_cold_object_fetch_each_byte_once() {
     fixture.put("cold", &bytes);
     *fixture.store.chunk_wait.lock().unwrap() = Duration::from_millis(1);
     let readers = (0..64).map(|_| {
-        let (fixture, bytes) = (Arc::clone(&fixture), Arc::clone(&bytes));
+        let fixture = Arc::clone(&fixture);
+        let bytes = Arc::clone(&bytes);
         tokio::spawn(async move {
             let (_, got) = fixture.read("cold", RangeSpec::All).await.unwrap();
             assert!(got == *bytes);
@@ -60,7 +61,8 @@ async fn a_thousand_readers_at_random_offsets_fetch_each_page_once() {
     for _ in 0..1000 {
         let start = random.below(LENGTH);
         let range = ByteRange::new(start, (start + 1 + random.below(300_000)).min(LENGTH));
-        let (fixture, bytes) = (Arc::clone(&fixture), Arc::clone(&bytes));
+        let fixture = Arc::clone(&fixture);
+        let bytes = Arc::clone(&bytes);
         readers.push(tokio::spawn(async move {
             let (_, got) = fixture.read("cold", RangeSpec::Range(range)).await.unwrap();
             assert!(got == bytes[range.start as usize..range.end as usize]);
@@ -100,7 +102,8 @@ async fn long_read_coalesces_across_cached_pages() {
         Clock::system().sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(resident().await, 3);
-    let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let moved = fixture.store.bytes();
     let short = ByteRange::new(2 * PAGE_SIZE, 5 * PAGE_SIZE);
     let (_, got) = fixture.read("cold", RangeSpec::Range(short)).await.unwrap();
     assert!(got == bytes[2 * PAGE..5 * PAGE]);
@@ -110,7 +113,8 @@ async fn long_read_coalesces_across_cached_pages() {
         2 * PAGE_SIZE,
         "a short read fetches only missing pages"
     );
-    let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let moved = fixture.store.bytes();
     let rest = ByteRange::new(6 * PAGE_SIZE, 4 << 20);
     let (_, got) = fixture.read("cold", RangeSpec::Range(rest)).await.unwrap();
     assert!(got == bytes[6 * PAGE..]);
@@ -219,7 +223,8 @@ async fn file_larger_than_the_cache_is_streamed_once() {
     // Each byte is fetched once, unless a busy machine delays the reader until its next page is
     // evicted. A single stream from this store is slow, so there may be one request per part,
     // and one more for each such delay. The file has 960 pages.
-    let (requests, fetched) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let fetched = fixture.store.bytes();
     assert!(requests <= 60 && fetched < 40 << 20, "{requests} requests, {fetched} bytes");
 }
 

@@ -126,7 +126,8 @@ impl Upload<'_> {
         let end = file.len().min(start + PART);
         if let Some(open) = &self.open {
             let range = ByteRange::new(start as u64, end as u64);
-            let (read, read_for_checksum) = (reader(file), reader(file));
+            let read = reader(file);
+            let read_for_checksum = reader(file);
             return open
                 .send(FilePart { number, range, read, read_for_checksum, final_length: None })
                 .await
@@ -141,7 +142,8 @@ impl Upload<'_> {
         if let Some(open) = self.open {
             return open.complete(file.len() as u64, only_if).await.map(drop);
         }
-        let (key, upload) = (path(KEY).key, UPLOAD_ID.to_owned());
+        let key = path(KEY).key;
+        let upload = UPLOAD_ID.to_owned();
         let parts = (1..).zip(file.chunks(PART).map(etag)).collect();
         let effect = Effect::Complete { key, upload, parts, etag: None };
         self.setup.forward(Method::POST, &[("uploadId", UPLOAD_ID)], b"<parts/>", effect).await;
@@ -215,13 +217,15 @@ async fn a_part_that_is_sent_again_replaces_the_cached_one() {
 #[tokio::test]
 async fn a_retried_part_is_cached_as_its_last_attempt_read_it() {
     let setup = Setup::new().await;
-    let (upload, length) = (setup.begin(Kind::Open).await.open.unwrap(), file(1).len() as u64);
+    let upload = setup.begin(Kind::Open).await.open.unwrap();
+    let length = file(1).len() as u64;
     setup.bucket().fails_next_part = true;
     let bucket = Arc::clone(&setup.bucket);
     let read: ReadPart = Arc::new(move |range| {
         reader(&file(if bucket.lock().unwrap().fails_next_part { 2 } else { 1 }))(range)
     });
-    let (range, read_for_checksum) = (ByteRange::new(0, length), Arc::clone(&read));
+    let range = ByteRange::new(0, length);
+    let read_for_checksum = Arc::clone(&read);
     upload
         .send(FilePart { number: 1, range, read, read_for_checksum, final_length: None })
         .await

@@ -32,8 +32,8 @@ async fn loading(known: bool) -> (Arc<WorkerFixture>, Vec<JoinHandle<Result<Load
     }
     let mut loads = Vec::new();
     for file in 0..FILES {
-        let (worker, request) =
-            (Arc::clone(&fixture.worker), LoadRequest::whole(path(&name(file))));
+        let worker = Arc::clone(&fixture.worker);
+        let request = LoadRequest::whole(path(&name(file)));
         loads.push(tokio::spawn(async move { worker.load(request).await }));
         tokio::task::yield_now().await;
     }
@@ -118,7 +118,8 @@ async fn slow_readers_release_their_permits() {
         ..FixtureOptions::default()
     };
     let fixture = WorkerFixture::new(options);
-    let (long, short) = (random_bytes(24 << 20, 1), random_bytes(100_000, 2));
+    let long = random_bytes(24 << 20, 1);
+    let short = random_bytes(100_000, 2);
     let mut slow = Vec::new();
     for name in ["one", "two"] {
         fixture.put(name, &long);

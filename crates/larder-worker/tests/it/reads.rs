@@ -169,7 +169,8 @@ async fn a_load_does_not_outrun_the_disk() {
 async fn load_reports_fetched_bytes() {
     let fixture = WorkerFixture::new(FixtureOptions::default());
     for nth in 0..200 {
-        let (key, length) = (format!("small/{nth}"), 1000 + nth);
+        let key = format!("small/{nth}");
+        let length = 1000 + nth;
         fixture.put(&key, &random_bytes(usize::try_from(length).unwrap(), nth));
         let load = || fixture.worker.load(LoadRequest::whole(path(&key)));
         let first = load().await.unwrap();
@@ -345,7 +346,8 @@ async fn partly_cached_small_file_is_completed_by_its_revalidation() {
         tokio::task::yield_now().await;
     }
     assert_eq!(fixture.read("half", start).await.unwrap().0.outcome, CacheOutcome::Revalidated);
-    let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let moved = fixture.store.bytes();
     assert!(fixture.read("half", RangeSpec::All).await.unwrap().1 == bytes);
     assert_eq!(fixture.store.requests() - requests, 1);
     assert_eq!(fixture.store.bytes() - moved, 50_000);

@@ -108,7 +108,8 @@ async fn crash_after_a_write_forces_one_revalidation() {
         // A clean shutdown before the first access does not cancel the pending revalidation.
         let fixture = restart(fixture, options, ExitKind::Stop).await;
         assert_changes_visible(&fixture).await;
-        let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
+        let requests = fixture.store.requests();
+        let moved = fixture.store.bytes();
         for outcome in [CacheOutcome::Revalidated, CacheOutcome::Hit] {
             let reply = fixture.worker.read(request("same", RangeSpec::All)).await.unwrap();
             assert_eq!(reply.head.outcome, outcome, "{freshness:?}");

@@ -211,7 +211,8 @@ async fn queued_pages_follow_a_rule_change() {
         fixture.put(&key, &random_bytes(4 << 20, nth));
         let before = fixture.store.bytes();
         let loading = {
-            let (fixture, key) = (Arc::clone(&fixture), key.clone());
+            let fixture = Arc::clone(&fixture);
+            let key = key.clone();
             tokio::spawn(async move { load(&fixture, &key).await })
         };
         eventually("the download has started", || async { fixture.store.bytes() > before }).await;

@@ -44,7 +44,8 @@ pub(crate) async fn start() -> (Arc<Mutex<Bucket>>, MountedStore) {
             tokio::spawn(serve(BufReader::new(stream), Arc::clone(&shared)));
         }
     });
-    let (metrics, memory) = (Arc::new(Metrics::new()), MemoryBudget::new(64 << 20));
+    let metrics = Arc::new(Metrics::new());
+    let memory = MemoryBudget::new(64 << 20);
     let context = StoreContext::new(Clock::system(), metrics, memory);
     let name = MountName::new("lake").unwrap();
     (bucket, mount::open_in(&Environment::default(), &config, &name, context).unwrap())
@@ -92,7 +93,8 @@ impl Bucket {
             }
             "PUT" if std::mem::take(&mut self.fails_next_part) => (500, String::new(), Vec::new()),
             "PUT" => {
-                let (number, headers) = (number_after(head, "partNumber=").unwrap(), tagged(&body));
+                let number = number_after(head, "partNumber=").unwrap();
+                let headers = tagged(&body);
                 self.upload.as_mut().unwrap().insert(number as u32, body);
                 (200, headers, Vec::new())
             }
@@ -102,7 +104,8 @@ impl Bucket {
             }
             method => {
                 self.gets += u32::from(method == "GET");
-                let (headers, length) = (tagged(&self.object), self.object.len());
+                let headers = tagged(&self.object);
+                let length = self.object.len();
                 let Some(start) = number_after(head, "range: bytes=") else {
                     return (200, headers, self.object.clone());
                 };

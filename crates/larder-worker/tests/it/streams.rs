@@ -50,7 +50,8 @@ async fn read_cold(fixture: &WorkerFixture, key: &str, mib: u64) -> Cost {
     let bytes = random_bytes((mib * MIB) as usize, mib);
     fixture.put(key, &bytes);
     let begin = fixture.clock.elapsed();
-    let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let moved = fixture.store.bytes();
     let (_, got) = fixture.read(key, RangeSpec::All).await.unwrap();
     assert!(got == bytes);
     let read_log = fixture.store.read_log.lock().unwrap().join("\n");
@@ -157,7 +158,8 @@ async fn a_slow_reader_is_not_split() {
     }
     let bytes = random_bytes(48 << 20, 3);
     fixture.put("slow", &bytes);
-    let (requests, before) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let before = fixture.store.bytes();
     let mut body = fixture.worker.read(request("slow", RangeSpec::All)).await.unwrap().body;
     let mut taken = 0;
     loop {
@@ -186,7 +188,8 @@ async fn paused_parts_resume_when_memory_is_freed() {
     }
     let length = 48 * MIB;
     fixture.put("cold", &random_bytes(length as usize, 3));
-    let (requests, before) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let before = fixture.store.bytes();
     let mut body = fixture.worker.read(request("cold", RangeSpec::All)).await.unwrap().body;
     while fixture.store.requests() - requests < 4 {
         body.next().await.unwrap().unwrap();
@@ -302,7 +305,8 @@ async fn load_does_not_count_cached_bytes() {
     fixture.put("loaded", &random_bytes(40 << 20, 7));
     fixture.worker.stat(StatRequest::new(path("loaded"))).await.unwrap();
     fixture.read("loaded", RangeSpec::From(16 * MIB)).await.unwrap();
-    let (requests, bytes) = (fixture.store.requests(), fixture.store.bytes());
+    let requests = fixture.store.requests();
+    let bytes = fixture.store.bytes();
     // Expire the metadata, so that the load's open request also fetches data.
     fixture.clock.advance(Duration::from_secs(300));
     let loaded = fixture.worker.load(LoadRequest::whole(path("loaded"))).await.unwrap();

@@ -135,8 +135,10 @@ impl Fetch {
             last_release_at: range.start,
             ..FetchState::default()
         });
-        let (start, settled) = (range.start, Notify::new());
-        let (selector, host) = (SourceSelector::new(FetchSource::Store), Ownership::Owned);
+        let start = range.start;
+        let settled = Notify::new();
+        let selector = SourceSelector::new(FetchSource::Store);
+        let host = Ownership::Owned;
         let waits = SharedWork::for_current_request();
         Self { content, start, priority, ahead_to, host, selector, waits, state, settled }
     }

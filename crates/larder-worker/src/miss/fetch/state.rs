@@ -201,7 +201,8 @@ impl FetchState {
     /// to be written.
     fn release_after_slow_page(&mut self) {
         let slowest = self.readers.values().copied().min().unwrap_or(u64::MAX);
-        let (base, received_to) = (self.base, self.received_to);
+        let base = self.base;
+        let received_to = self.received_to;
         for (page, slot) in (base..).zip(self.slots.iter_mut()) {
             let end = PageIndex(page).start() + PAGE_SIZE;
             let passed = end <= slowest || end.saturating_add(WINDOW) <= received_to;

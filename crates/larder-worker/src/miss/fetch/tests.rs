@@ -23,7 +23,8 @@ impl FetchFixture {
 
     fn with_urgency(urgency: Urgency) -> Self {
         let length = u64::from(PAGES) * PAGE_SIZE;
-        let (range, priority) = (ByteRange::new(0, length), Priority::new(urgency));
+        let range = ByteRange::new(0, length);
+        let priority = Priority::new(urgency);
         let fetch = Fetch::new(FileContent { id: ContentId(1), length }, range, 0, priority);
         Self { fetch: Arc::new(fetch), budget: MemoryBudget::new(2 * length), published: 0 }
     }

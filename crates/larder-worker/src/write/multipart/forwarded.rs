@@ -44,7 +44,8 @@ impl ForwardedUploads {
         (manifest, expected): (&[(u32, String)], Option<&str>),
         document: &[u8],
     ) -> Option<(Version, u64)> {
-        let (reported, expected) = (parse_completion(document)?, expected.map(Version::from_etag));
+        let reported = parse_completion(document)?;
+        let expected = expected.map(Version::from_etag);
         let is_confirmed = expected.is_some() && reported == expected;
         let version = reported.or(expected)?;
         let upload = self.remove(mount, id).filter(|upload| upload.path.key == *key)?;

@@ -38,14 +38,16 @@ impl PartLayout {
         }
         let in_main = offset.and_then(|offset| self.take(offset, length));
         let Some(middle) = in_main else { return self.append(0, length).into_iter().collect() };
-        let (head, tail) = (self.append(0, middle.offset), self.append(middle.end(), length));
+        let head = self.append(0, middle.offset);
+        let tail = self.append(middle.end(), length);
         [head, Some(middle), tail].into_iter().flatten().collect()
     }
 
     /// Allocates the whole pages of a part in `main`, if it has any and they are free.
     fn take(&mut self, offset: u64, length: u64) -> Option<Piece> {
         let end = offset.checked_add(length).filter(|end| *end <= LENGTH_MAX)?;
-        let (start, end) = (offset.next_multiple_of(PAGE_SIZE), end / PAGE_SIZE * PAGE_SIZE);
+        let start = offset.next_multiple_of(PAGE_SIZE);
+        let end = end / PAGE_SIZE * PAGE_SIZE;
         let before = self.taken.range(..end).next_back();
         if start >= end || before.is_some_and(|(_, taken_to)| *taken_to > start) {
             return None;
@@ -65,7 +67,9 @@ impl PartLayout {
 /// Predicts the offset of part `number` from the lengths of the parts seen so far. A part that has
 /// not been seen is assumed to be as long as the next one that has, or else the previous one.
 pub(super) fn predict_offset(lengths: &BTreeMap<u32, u64>, number: u32) -> Option<u64> {
-    let (mut offset, mut counted, mut last) = (0_u64, 0, None);
+    let mut offset = 0_u64;
+    let mut counted = 0;
+    let mut last = None;
     for (&seen, &length) in lengths.range(..number) {
         offset = offset.checked_add(length.checked_mul(u64::from(seen - counted))?)?;
         (counted, last) = (seen, Some(length));

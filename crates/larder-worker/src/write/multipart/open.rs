@@ -43,7 +43,8 @@ impl Writer {
         attributes: Attributes,
         base: Option<FileStatus>,
     ) -> Result<Box<dyn OpenUpload>> {
-        let (writer, mount) = (Arc::clone(self), self.mounts.writable_mount(&path.mount)?);
+        let writer = Arc::clone(self);
+        let mount = self.mounts.writable_mount(&path.mount)?;
         // An upload can be aborted only once its id has arrived.
         let begun = run_to_completion(async move {
             let upload = mount.storage.begin_upload(&path.key, &attributes, base).await;
@@ -68,7 +69,8 @@ impl OpenUpload for WorkerUpload {
         let attempt = Arc::new(Mutex::new(None));
         if let Some(cached) = &self.cached {
             cached.announce(number);
-            let (shared, uncached) = ((Arc::clone(cached), Arc::clone(&attempt)), read);
+            let shared = (Arc::clone(cached), Arc::clone(&attempt));
+            let uncached = read;
             read = Arc::new(move |range| {
                 let (cached, attempt) = shared.clone();
                 let cache = move |body| {
@@ -119,9 +121,12 @@ impl OpenUpload for WorkerUpload {
     ) -> Result<FileStatus> {
         self.check_mount()?;
         let Self { writer, mount, path, upload, cached, last_number } = *self;
-        let (this, target, key) = (Arc::clone(&writer), Arc::clone(&mount), path.key.clone());
+        let this = Arc::clone(&writer);
+        let target = Arc::clone(&mount);
+        let key = path.key.clone();
         this.run_change(&target, key, async move {
-            let (only_if, guard) = (only_if.as_ref(), (PreconditionKind::CompleteAbsent, false));
+            let only_if = only_if.as_ref();
+            let guard = (PreconditionKind::CompleteAbsent, false);
             let check =
                 writer.preconditions.local_precondition(&mount, &path, only_if, guard).await;
             let _permit = mount.storage.acquire_write_permit().await;

@@ -90,7 +90,8 @@ impl CachedUpload {
         let (attempts, accepted, stored, lengths) = Default::default();
         let state =
             Mutex::new(UploadState { layout, attempts, accepted, stored, is_closed: false });
-        let (path, copies) = (path.clone(), Arc::clone(&cache.copies));
+        let path = path.clone();
+        let copies = Arc::clone(&cache.copies);
         Some(Arc::new(Self { path, provisional, copies, lengths, state }))
     }
 
@@ -115,7 +116,8 @@ impl CachedUpload {
         body: ByteStream,
     ) -> (Option<PendingPart>, ByteStream) {
         self.record_length(number, length);
-        let (mut lengths, mut offset) = (self.lengths.subscribe(), None);
+        let mut lengths = self.lengths.subscribe();
+        let mut offset = None;
         let predicted = lengths.wait_for(|lengths| {
             offset = predict_offset(lengths, number);
             offset.is_some()
@@ -192,7 +194,8 @@ impl CachedUpload {
         if !manifest.is_sorted_by(|one, next| one.0 < next.0) {
             return None;
         }
-        let (mut pieces, mut end) = (Vec::new(), 0_u64);
+        let mut pieces = Vec::new();
+        let mut end = 0_u64;
         for (number, etag) in manifest {
             let is_stored = match state.stored.get(number)? {
                 StoredAttempt::Accepted(last) => last == unquoted(etag),
@@ -208,7 +211,8 @@ impl CachedUpload {
 
     /// Returns when readers can find `content`, or after a timeout if the disk is slow.
     async fn commit(self: Arc<Self>, pieces: Vec<Piece>, content: FileContent) {
-        let (main, clock) = (self.state.lock().layout.main.id, self.provisional.sink.clock.clone());
+        let main = self.state.lock().layout.main.id;
+        let clock = self.provisional.sink.clock.clone();
         let is_renamable = is_renamable(main, &pieces);
         let copied = pieces.iter().filter(|piece| !is_renamable || piece.from.id != main);
         let copied = copied.map(|piece| piece.range.length()).sum();
