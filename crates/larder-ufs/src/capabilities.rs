@@ -220,7 +220,8 @@ impl CapabilityTable {
 
     /// Returns a handle to the capabilities of `bucket` in the store at `address`.
     pub(crate) fn for_bucket(&self, address: &str, bucket: &str) -> StoreCapabilities {
-        let (address, bucket) = (address.to_owned(), bucket.to_owned());
+        let address = address.to_owned();
+        let bucket = bucket.to_owned();
         StoreCapabilities { all: self.clone(), address, bucket }
     }
 

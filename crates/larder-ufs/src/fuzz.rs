@@ -108,7 +108,8 @@ impl Adapter for CyclicStore {
 fn mount_page(pages: &[u8], parse: fn(&[u8], u32) -> Result<AdapterPage>) -> bool {
     let pages = pages.trim_ascii_end().split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
     let adapter = std::sync::Arc::new(CyclicStore { pages, parse, requests: AtomicUsize::new(0) });
-    let (prefix, skipped) = (MOUNT.to_owned(), SkippedNames::default());
+    let prefix = MOUNT.to_owned();
+    let skipped = SkippedNames::default();
     let mount = PrefixedStore { adapter, prefix, uri: String::new(), skipped };
     let request = ListRequest { max: 3, ..ListRequest::default() };
     let Ok(ListPage { entries, prefixes, .. }) = complete(mount.list(&request)) else {
@@ -145,7 +146,8 @@ fn names(text: &str) -> bool {
 fn walk(store: &impl DirectorySource, delimiter: Option<&str>, names_max: usize) -> Vec<String> {
     let delimiter = delimiter.map(str::to_owned);
     let mut request = ListRequest { delimiter, max: 2, ..ListRequest::default() };
-    let (walker, mut names) = (Walker::default(), Vec::new());
+    let walker = Walker::default();
+    let mut names = Vec::new();
     loop {
         let page =
             complete(walker.page(store, &request)).expect("the walker accepts its own token");

@@ -192,14 +192,17 @@ mod tests {
         let user = user.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
         let content_type = content_type.map(str::to_owned);
         let attributes = Some(Box::new(Attributes { content_type, user, ..Attributes::default() }));
-        let (version, modified) = (Version::new(version), UnixMillis(0));
+        let version = Version::new(version);
+        let modified = UnixMillis(0);
         FileStatus { length: 1, version, modified, attributes, execute_bits: 0 }
     }
 
     #[test]
     fn only_explicitly_set_metadata_differs() {
-        let (html, generic) = (Some("text/html"), Some("binary/octet-stream"));
-        let (secret, dated) = ([("mode", "0100600")], [("mtime", "1")]);
+        let html = Some("text/html");
+        let generic = Some("binary/octet-stream");
+        let secret = [("mode", "0100600")];
+        let dated = [("mtime", "1")];
         for (old, new, expected) in [
             (status("a", html, &[]), status("b", generic, &[]), "content-type"),
             (status("a", None, &[]), status("a", html, &[]), ""),

@@ -56,7 +56,8 @@ impl Priority {
     /// Creates the bulk priority of a read that feeds an upload to the same mount. Its body holds
     /// no permit: such reads could take them all, and each would wait for its upload.
     pub fn feeding_upload() -> Self {
-        let (foreground, raised) = (AtomicBool::new(false), Notify::new());
+        let foreground = AtomicBool::new(false);
+        let raised = Notify::new();
         Self(Arc::new(PriorityState { foreground, raised, holds_permit: false }))
     }
 

@@ -65,8 +65,8 @@ impl RemoteLocation {
             && (all.len() == 2 || all.get(1).is_some_and(|it| it.contains('@')));
         let segment_count = segment_count - usize::from(is_ownerless);
         let (authority, below) = all.split_at(segment_count.min(all.len()));
-        let (authority, prefix): (_, String) =
-            (authority.join("/"), below.iter().map(|segment| format!("{segment}/")).collect());
+        let authority = authority.join("/");
+        let prefix: String = below.iter().map(|segment| format!("{segment}/")).collect();
         let is_valid = all.len() >= segment_count
             && all.iter().all(|segment| {
                 !matches!(*segment, "" | "." | "..") && !segment.contains(['\0', '?'])
@@ -152,7 +152,8 @@ impl RemoteLocation {
     ) -> Result<PrefixedStore> {
         let rest = RestClient::new(&config.s3, environment, resources.clock.clone())?;
         let endpoint = self.endpoint(config, environment)?;
-        let (uri, mut prefix) = (self.to_string(), self.prefix.clone());
+        let uri = self.to_string();
+        let mut prefix = self.prefix.clone();
         #[cfg_attr(not(any(feature = "azure", feature = "google")), expect(unused_variables))]
         let uploader = Uploader { resources, http: rest.0.clone(), prefix: prefix.clone() };
         let adapter: Arc<dyn Adapter> = match self.backend {

@@ -61,7 +61,8 @@ impl WebServerAdapter {
 
 fn read_names_file(file: &Path, url: &str) -> Result<BTreeSet<String>> {
     let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let (top, mut names) = (decoded(url) + "/", BTreeSet::new());
+    let top = decoded(url) + "/";
+    let mut names = BTreeSet::new();
     for line in rest::read(file)?.split(['\r', '\n']) {
         // Each line is either a URL, which must be percent-decoded, or a plain name, which must
         // not.
@@ -88,7 +89,8 @@ fn read_names_file(file: &Path, url: &str) -> Result<BTreeSet<String>> {
 }
 
 fn status(response_headers: &HeaderMap) -> Result<FileStatus> {
-    let (length, modified) = (rest::length(response_headers)?, headers::modified(response_headers));
+    let length = rest::length(response_headers)?;
+    let modified = headers::modified(response_headers);
     let strong = rest::header_str(response_headers, "etag")
         .filter(|tag| !tag.starts_with("W/") && tag.len() > 2)
         .map(str::to_owned);

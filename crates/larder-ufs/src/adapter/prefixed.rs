@@ -235,7 +235,8 @@ impl UnderStorage for PrefixedStore {
     }
 
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
-        let (full, mut page) = (|key: &str| [&self.prefix, key].concat(), ListPage::default());
+        let full = |key: &str| [&self.prefix, key].concat();
+        let mut page = ListPage::default();
         if has_dot_segment(request.prefix.rsplit_once('/').unwrap_or_default().0) {
             return Ok(page);
         }

@@ -81,17 +81,20 @@ impl<K: Secret> SigningClient<K> {
             .with_command_execute(io)
             .with_env(StaticEnv { home_dir: environment.home().cloned(), envs: set.collect() });
         let cache = provider.map(Arc::new).map(|provider| {
-            let (context, clock) = (context.clone(), rest.0.clock().clone());
+            let context = context.clone();
+            let clock = rest.0.clock().clone();
             CredentialCache::new(files, clock.clone(), move || {
                 load(Arc::clone(&provider), context.clone(), clock.clone())
             })
         });
-        let (rest, signer) = (rest.clone(), Box::new(signer));
+        let rest = rest.clone();
+        let signer = Box::new(signer);
         Self { rest, cache, signer, context, unresponsive_since: OnceLock::new(), hint }
     }
 
     fn explain(&self, error: Error) -> Error {
-        let (cause, now) = (error.message(), self.rest.0.clock().elapsed());
+        let cause = error.message();
+        let now = self.rest.0.clock().elapsed();
         if cause == STARTING && now < *self.unresponsive_since.get_or_init(|| now) + STARTUP_GRACE {
             return Error::unavailable(cause).with_source(CredentialsPending);
         }

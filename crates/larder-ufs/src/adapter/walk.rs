@@ -84,7 +84,8 @@ async fn next_entry(
 ) -> Result<Option<(String, Option<FileStatus>)>> {
     let prefix = request.prefix.as_str();
     let top = &prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)];
-    let (mut directory, mut after) = (top.to_owned(), after.to_owned());
+    let mut directory = top.to_owned();
+    let mut after = after.to_owned();
     loop {
         if !open.contains_key(&directory) {
             let mut entries = store.read_directory(&directory).await?;

@@ -29,7 +29,8 @@ impl Azure {
         if !self.is_hierarchical().await? {
             return copy.await;
         }
-        let (mut source, mut target) = (from.trim_end_matches('/'), to.trim_end_matches('/'));
+        let mut source = from.trim_end_matches('/');
+        let mut target = to.trim_end_matches('/');
         let mut wanted = Vec::new();
         while let Some(properties) =
             self.find(source).await?.filter(|it| it.contains_key(AZURE_ACL))
@@ -87,7 +88,8 @@ impl Azure {
         copy: impl Future<Output = Result<FileStatus>>,
     ) -> Result<FileStatus> {
         let is_new = self.find(to.trim_end_matches('/')).await?.is_none();
-        let (status, mut is_changed) = (copy.await?, false);
+        let status = copy.await?;
+        let mut is_changed = false;
         for (name, properties) in wanted.iter().rev() {
             let set = || self.set_access(name, properties, *name != to.trim_end_matches('/'));
             match Retrier::foreground(self.rest.0.clock()).run(Error::is_transient, set).await {
@@ -111,7 +113,8 @@ impl Azure {
 
     /// Returns whether `name` had to be changed. Only a superuser may give a file away.
     async fn set_access(&self, name: &str, wanted: &HeaderMap, is_parent: bool) -> Result<bool> {
-        let (found, mut is_changed) = (self.get_properties(name).await?, false);
+        let found = self.get_properties(name).await?;
+        let mut is_changed = false;
         let is_stricter = grants(&found).is_subset(&grants(wanted));
         // The copy of a single file must not open a directory to more users.
         if is_parent && is_stricter {

@@ -142,7 +142,8 @@ impl Account {
     }
 
     pub(super) fn into_signer(self, rest: &RestClient) -> SigningClient<Credential> {
-        let (environment, files) = (self.environment.clone(), Vec::from_iter(self.file.clone()));
+        let environment = self.environment.clone();
+        let files = Vec::from_iter(self.file.clone());
         let hint = "set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN or the service principal \
                     variables, or run `az login`";
         let provider = (!self.is_anonymous).then_some(self);

@@ -20,11 +20,13 @@ pub(super) fn code(reply: &Reply) -> Option<&str> {
 /// Converts a response about the URL `what` to an error; returns `None` if the generic status
 /// mapping is sufficient.
 pub(super) fn error(reply: &Reply, what: &str) -> Option<Error> {
-    let (status, code) = (reply.status(), code(reply)?);
+    let status = reply.status();
+    let code = code(reply)?;
     let (kind, remedy) = by_code(code).or_else(|| by_status(status))?;
     let verb =
         if kind == ErrorKind::Denied { "denied access to" } else { "rejected the request for" };
-    let (what, status) = (what.replace('\0', " in version "), status.as_u16());
+    let what = what.replace('\0', " in version ");
+    let status = status.as_u16();
     let code = crate::http::headers::sanitize(code, 100);
     let error = Error::new(kind, format!("Azure {verb} {what} ({status} {code}); {remedy}"));
     Some(mark_if_immutable(error, &code))

@@ -177,7 +177,8 @@ impl DirectorySource for Azure {
             start: ListStart::Beginning,
             max: PAGE_MAX,
         };
-        let (mut entries, mut tokens) = (DirectoryEntries::new(), SeenTokens::default());
+        let mut entries = DirectoryEntries::new();
+        let mut tokens = SeenTokens::default();
         loop {
             tokens.visit(&request.start)?;
             let page = match self.page(&request).await {

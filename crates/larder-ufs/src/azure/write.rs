@@ -58,7 +58,8 @@ impl Azure {
     }
 
     pub(super) async fn put(&self, name: &str, file: NewFile<'_>) -> Result<FileStatus> {
-        let (length, directory) = (file.length, self.directory(name).await?);
+        let length = file.length;
+        let directory = self.directory(name).await?;
         let is_new_marker =
             directory.is_none() && matches!(file.precondition, WritePrecondition::IfAbsent);
         if is_new_marker && self.folder_blob(name).await?.is_some() {

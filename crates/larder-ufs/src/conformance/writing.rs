@@ -24,7 +24,8 @@ async fn markers(suite: &Suite) -> Result<(), String> {
     suite.put("marked/empty/", &Bytes::new()).await?;
     suite.put("marked/empty/", &Bytes::new()).await?;
     equal("length of a marker", suite.stat("marked/empty/").await.map(|it| it.length), Ok(0))?;
-    let (from, to) = (suite.key("marked/empty/"), suite.key("marked/too/"));
+    let from = suite.key("marked/empty/");
+    let to = suite.key("marked/too/");
     let copied = suite.store.copy(&from, &to, None, WritePrecondition::None).await;
     copied.map_err(|error| format!("copy of a marker: {error}"))?;
     for name in ["marked/empty/", "marked/too/"] {
@@ -40,7 +41,8 @@ async fn create_only(suite: &Suite) -> Result<(), String> {
     if !suite.capabilities.create_only {
         return Ok(());
     }
-    let (old, new) = (pattern(100, 11), pattern(50, 12));
+    let old = pattern(100, 11);
+    let new = pattern(50, 12);
     let attributes = Attributes::default();
     suite.put("new/there", &old).await?;
     for (name, kind) in [("new/there", Some(ErrorKind::AlreadyExists)), ("new/free", None)] {

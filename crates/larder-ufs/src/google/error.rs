@@ -8,14 +8,16 @@ use crate::{adapter::rest::RestErrorResponse, http::errors::mark_if_immutable};
 /// Converts an error response about the URI `what` to an error.
 pub(super) fn error(reply: &RestErrorResponse, what: &str) -> Error {
     let Some((kind, remedy)) = classify(reply) else { return reply.error(what) };
-    let (what, summary) = (what.replace('\0', " in version "), reply.summary());
+    let what = what.replace('\0', " in version ");
+    let summary = reply.summary();
     let message = format!("Google rejected the request for {what} ({summary}); {remedy}");
     mark_if_immutable(Error::new(kind, message), reply.reason())
 }
 
 fn classify(reply: &RestErrorResponse) -> Option<(ErrorKind, &'static str)> {
     // The JSON API returns a reason and the XML API a code; they differ at most in case.
-    let (reason, message) = (reply.reason().to_ascii_lowercase(), reply.message());
+    let reason = reply.reason().to_ascii_lowercase();
+    let message = reply.message();
     Some(match (reply.status().as_u16(), reason.as_str()) {
         (_, "retentionpolicynotmet" | "objectunderactivehold") => {
             (ErrorKind::Denied, "release the hold, or wait until the retention period has ended")

@@ -441,7 +441,9 @@ impl Adapter for Google {
         let key =
             own.field(field::GOOGLE_KEY).or(attributes.and_then(|it| it.field(field::GOOGLE_KEY)));
         let (wanted, generation) = self.rewrite_body((from, &headers), wanted).await?;
-        let (source, generation, mut token) = (split_version(from).0, generation.as_deref(), None);
+        let source = split_version(from).0;
+        let generation = generation.as_deref();
+        let mut token = None;
         let url = format!(
             "{}/{}/rewriteTo/b/{}/o/{}?{}",
             self.objects(),

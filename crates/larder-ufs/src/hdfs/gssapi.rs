@@ -46,7 +46,9 @@ pub(super) fn initial_token(initiator: &Initiator, service: &str) -> Result<Vec<
     let api = API.as_ref().ok_or(GssapiError::NoLibrary)?;
     let target = api.import(service, HOST_BASED_SERVICE)?;
     let credential = api.acquire(initiator)?;
-    let (mut minor, mut context, mut token) = (0, null_mut(), GssBuffer::EMPTY);
+    let mut minor = 0;
+    let mut context = null_mut();
+    let mut token = GssBuffer::EMPTY;
     // SAFETY: the handles and the OID are live, the outputs are writable, and each null is an
     // argument that RFC 2744 makes optional.
     let major = unsafe {
@@ -66,7 +68,8 @@ pub(super) fn initial_token(initiator: &Initiator, service: &str) -> Result<Vec<
             null_mut(),
         )
     };
-    let (outcome, token) = (api.check(major, minor), api.consume(token));
+    let outcome = api.check(major, minor);
+    let token = api.consume(token);
     if !context.is_null() {
         // SAFETY: the context was made above and is not used again.
         unsafe { (api.delete_sec_context)(&mut minor, &mut context, null_mut()) };
@@ -177,8 +180,8 @@ impl GssFunctions {
     }
 
     fn import(&self, text: &str, kind: &'static [u8]) -> Result<OwnedHandle, GssapiError> {
-        let (mut minor, mut name) =
-            (0, OwnedHandle { handle: null_mut(), release: self.release_name });
+        let mut minor = 0;
+        let mut name = OwnedHandle { handle: null_mut(), release: self.release_name };
         let text = GssBuffer { length: text.len(), value: text.as_ptr() };
         // SAFETY: the text and the OID outlive the call, which copies them.
         let major =
@@ -195,7 +198,8 @@ impl GssFunctions {
             .map(|(key, value)| KeyValue { key: key.as_ptr(), value: value.as_ptr() })
             .collect();
         let store = KeyValueSet { count: pairs.len() as u32, elements: pairs.as_ptr() };
-        let (mut minor, mechanism) = (0, Oid::of(KERBEROS));
+        let mut minor = 0;
+        let mechanism = Oid::of(KERBEROS);
         let mut credential = OwnedHandle { handle: null_mut(), release: self.release_cred };
         // SAFETY: all inputs outlive the call; a null name or store means the default one, and
         // the last two outputs are optional.

@@ -100,7 +100,8 @@ impl NativeHdfs {
         let mut directory = path;
         while mode.masked != mode.unmasked && !directory.is_empty() {
             directory = directory.rsplit_once('/').unwrap_or_default().0;
-            let (client, absolute) = (self.client().await?, format!("/{directory}"));
+            let client = self.client().await?;
+            let absolute = format!("/{directory}");
             let has_default_acl = async {
                 match client.get_acl_status(&absolute).await {
                     Ok(acl) => {
@@ -184,8 +185,8 @@ impl HdfsClient for NativeHdfs {
     }
 
     async fn entries(&self, path: &str) -> Result<Vec<HdfsInode>> {
-        let (response, mut all) =
-            (self.client().await?.list_status_iter(&format!("/{path}"), false), Vec::new());
+        let response = self.client().await?.list_status_iter(&format!("/{path}"), false);
+        let mut all = Vec::new();
         while let Some(one) =
             with_timeout(path, async { response.next().await.transpose() }).await?
         {

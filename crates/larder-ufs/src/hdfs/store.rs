@@ -228,7 +228,8 @@ impl Adapter for Hdfs {
         _: Option<&Attributes>,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
-        let (source, mut attributes) = (self.inode(from).await?, Attributes::default());
+        let source = self.inode(from).await?;
+        let mut attributes = Attributes::default();
         PosixMetadata { permissions: Some(source.permissions), modified: None }
             .apply_to(&mut attributes);
         if from == to {

@@ -103,7 +103,8 @@ fn parse_protobuf(mut reader: WritableReader<'_>) -> Option<Vec<DelegationToken<
 
 /// Returns the values of field `number` in a message whose fields are all length-delimited.
 fn fields(message: &[u8], number: usize) -> Option<Vec<&[u8]>> {
-    let (mut reader, mut values) = (WritableReader(message), Vec::new());
+    let mut reader = WritableReader(message);
+    let mut values = Vec::new();
     while !reader.0.is_empty() {
         let tag = reader.varint().filter(|tag| tag & 7 == 2)?;
         let value = reader.delimited()?;

@@ -64,9 +64,11 @@ impl WebHdfs {
     async fn request(&self, method: Method, path: &str, operation: &str) -> Result<Reply> {
         let is_redirected = REDIRECTED.iter().any(|it| operation.starts_with(it));
         let mut token = self.session.issued_token().filter(|_| is_redirected);
-        let (mut at, mut left) = (self.active.load(Relaxed), self.nodes.len());
+        let mut at = self.active.load(Relaxed);
+        let mut left = self.nodes.len();
         loop {
-            let (node, call) = (&self.nodes[at], (&method, path, operation));
+            let node = &self.nodes[at];
+            let call = (&method, path, operation);
             match Box::pin(self.request_node(node, call, token.as_deref())).await {
                 Err(error) if error.kind() == ErrorKind::Unavailable && left > 1 => {
                     (at, left) = ((at + 1) % self.nodes.len(), left - 1);

@@ -155,7 +155,8 @@ impl Service<Name> for Resolver {
         let Self { addresses, first } = self.clone();
         Box::pin(async move {
             let mut found = Vec::from_iter(tokio::net::lookup_host((name.as_str(), 0)).await?);
-            let (name, mut hosts) = (name.to_string(), addresses.hosts.lock());
+            let name = name.to_string();
+            let mut hosts = addresses.hosts.lock();
             if found.len() > 1 && (hosts.len() < HOSTS_MAX || hosts.contains_key(&name)) {
                 hosts.entry(name.clone()).or_default().order(&mut found, addresses.clock.elapsed());
                 first.get_or_init(|| (name, found[0].ip()));
@@ -167,10 +168,12 @@ impl Service<Name> for Resolver {
 
 impl Drop for ResponseTimer {
     fn drop(&mut self) {
-        let (connection, mut extras) = (self.connection.connection_metadata(), Extensions::new());
+        let connection = self.connection.connection_metadata();
+        let mut extras = Extensions::new();
         let Some(connection) = connection.as_ref() else { return };
         connection.get_extras(&mut extras);
-        let (now, mut hosts) = (self.addresses.clock.elapsed(), self.addresses.hosts.lock());
+        let now = self.addresses.clock.elapsed();
+        let mut hosts = self.addresses.hosts.lock();
         if let Some((info, host)) = extras.get::<HttpInfo>().zip(hosts.get_mut(&self.host)) {
             let address = info.remote_addr().ip();
             host.record(address, now - self.started, self.is_answered, now);

@@ -152,7 +152,8 @@ impl<K: Secret> CredentialCache<K> {
     }
 
     fn begin_reload(&self) -> bool {
-        let ((at, interval), now) = (&mut self.state.lock().reloaded, self.clock.elapsed());
+        let (at, interval) = &mut self.state.lock().reloaded;
+        let now = self.clock.elapsed();
         let is_due = now >= *at + *interval;
         if is_due {
             let doubled = if now < *at + 2 * *interval { 2 * *interval } else { LOAD_INTERVAL };
@@ -168,7 +169,8 @@ impl<K: Secret> CredentialCache<K> {
     fn spawn_load(self: &Arc<Self>, loading: OwnedMutexGuard<()>) -> JoinHandle<()> {
         let cache = Arc::clone(self);
         TaskKind::Maintenance.spawn(async move {
-            let (_loading, stamps) = (loading, cache.read_stamps().await);
+            let _loading = loading;
+            let stamps = cache.read_stamps().await;
             let loaded = match cache.clock.timeout(LOAD_TIMEOUT, (cache.load)()).await {
                 None => Err(Error::unavailable("loading the store's credentials timed out")),
                 Some(Ok(it)) if !it.is_valid_at(Timestamp::now()) => {

@@ -69,7 +69,9 @@ pub(crate) fn content_range(headers: &HeaderMap) -> Result<Option<(ByteRange, u6
 fn parse_content_range(value: &str) -> Option<(ByteRange, u64)> {
     let (range, total) = value.strip_prefix("bytes ")?.split_once('/')?;
     let (first, last) = range.split_once('-')?;
-    let (first, last, total): (u64, u64, u64) = (digits(first)?, digits(last)?, digits(total)?);
+    let first: u64 = digits(first)?;
+    let last: u64 = digits(last)?;
+    let total: u64 = digits(total)?;
     let sensible = first <= last && last < total;
     sensible.then(|| (ByteRange::new(first, last + 1), total))
 }

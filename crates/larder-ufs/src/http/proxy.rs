@@ -106,7 +106,8 @@ impl Service<Uri> for ProxyConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (fence, resolver) = (self.fence.clone(), self.addresses.resolver());
+        let fence = self.fence.clone();
+        let resolver = self.addresses.resolver();
         let mut direct = self.direct(resolver.clone());
         let Some(proxy) = self.proxies.proxy_for(&uri) else {
             let connecting = direct.call(uri);
@@ -145,7 +146,8 @@ mod tests {
             proxy.map(|proxy| proxy.uri().to_string())
         };
         let stores = Proxies::for_stores(&environment);
-        let (tls, plain) = ("http://proxy.example:3128/", "http://proxy.example:3129/");
+        let tls = "http://proxy.example:3128/";
+        let plain = "http://proxy.example:3129/";
         assert_eq!(towards(&stores, "https://s3.amazonaws.com/a").as_deref(), Some(tls));
         assert_eq!(towards(&stores, "http://store:9000/a").as_deref(), Some(plain));
         for near in ["http://localhost:9000/", "https://s3.near.example/", "http://10.1.2.3/"] {

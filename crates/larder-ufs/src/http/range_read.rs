@@ -146,7 +146,8 @@ impl RangeRead<'_> {
         total: u64,
         headers: &HeaderMap,
     ) -> Result<BodyWindow> {
-        let (what, length) = (self.what, range.length());
+        let what = self.what;
+        let length = range.length();
         match given {
             Some(given) if given == range => {
                 headers::check_content_length(headers, length, what)?;

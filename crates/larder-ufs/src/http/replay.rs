@@ -59,7 +59,8 @@ impl ReplayableBody {
         if length == 0 {
             return (Self(None), body);
         }
-        let (chunks, gate) = (Some(Vec::new()), ContinueGate::default());
+        let chunks = Some(Vec::new());
+        let gate = ContinueGate::default();
         let recording = Recording { rest: body, length, chunks, gate, is_paused: false };
         let recording = SharedRecording(Arc::new(Mutex::new(recording)));
         let first = recording.lend();
@@ -94,7 +95,8 @@ impl Drop for ReplayableBody {
 
 impl SharedRecording {
     fn lend(&self) -> OutgoingBody {
-        let (mut recording, gate) = (self.0.lock(), ContinueGate::default());
+        let mut recording = self.0.lock();
+        let gate = ContinueGate::default();
         gate.open();
         (recording.gate, recording.is_paused) = (gate.clone(), false);
         let left = recording.length;

@@ -49,7 +49,8 @@ impl CommitHistory {
         revision: &str,
         sha: &str,
     ) -> Result<Option<bool>> {
-        let (clock, requested_at) = (api.clock(), api.clock().elapsed());
+        let clock = api.clock();
+        let requested_at = api.clock().elapsed();
         let mut state = self.0.lock().await;
         let find =
             |state: &HistoryState| state.commits.as_ref().map(|all| all.iter().any(|it| it == sha));
@@ -73,7 +74,8 @@ impl CommitHistory {
 /// Fetches the commit history from the hub. Stops after one page if the newest commit is the same
 /// as in the cached history `known`.
 async fn fetch(api: &HubClient, revision: &str, known: &[String]) -> Result<Option<Vec<String>>> {
-    let (mut commits, mut query) = (Vec::new(), String::new());
+    let mut commits = Vec::new();
+    let mut query = String::new();
     for _ in 0..PAGES_MAX {
         let request =
             api.request(&format!("commits/{}?{query}", rest::encode_component(revision)))?;

@@ -175,7 +175,8 @@ impl Hub {
     }
 
     async fn commit(&self, id: Option<&str>) -> Result<ResolvedCommit> {
-        let (clock, cached) = (self.api.clock(), || id.and_then(|id| self.commits.get(id)));
+        let clock = self.api.clock();
+        let cached = || id.and_then(|id| self.commits.get(id));
         let requested_at = clock.elapsed();
         if let Some(cached) = cached() {
             return Ok(cached);
@@ -274,10 +275,8 @@ impl Hub {
 
 impl DirectorySource for Commit {
     async fn read_directory(&self, directory: &str) -> Result<DirectoryEntries> {
-        let (below, date) = (
-            &self.tree[self.tree.partition_point(|it| *it.path < *directory)..],
-            rest::parse_timestamp(&self.date),
-        );
+        let below = &self.tree[self.tree.partition_point(|it| *it.path < *directory)..];
+        let date = rest::parse_timestamp(&self.date);
         let children = below
             .iter()
             .take_while(|it| it.path.starts_with(directory))

@@ -240,7 +240,8 @@ impl<S: UnderStorage> Layer for Retried<S> {
             // An earlier attempt may have created the destination and lost its response. Treat the
             // copy as successful if the destination matches the source.
             Err(error) if error.kind() == ErrorKind::AlreadyExists && attempts.into_inner() > 1 => {
-                let (one, other) = (Layer::stat(self, from).await?, Layer::stat(self, to).await?);
+                let one = Layer::stat(self, from).await?;
+                let other = Layer::stat(self, to).await?;
                 let is_copy = (one.length, &one.version) == (other.length, &other.version);
                 if is_copy { Ok(other) } else { Err(error) }
             }

@@ -74,9 +74,12 @@ impl Fingerprint {
     pub fn parse(version: &Version) -> Option<Self> {
         let mut parts = version.as_str().split('-');
         let mut next = || parts.next().map(|part| u128::from_str_radix(part, 16));
-        let (modified, length, inode) = (next()?.ok()?, next()?.ok()?, next()?.ok()?);
+        let modified = next()?.ok()?;
+        let length = next()?.ok()?;
+        let inode = next()?.ok()?;
         let changed_ns = next().transpose().ok()?.map(|changed| changed as i128);
-        let (length, inode) = (length.try_into().ok()?, inode.try_into().ok()?);
+        let length = length.try_into().ok()?;
+        let inode = inode.try_into().ok()?;
         let modified_ns = modified as i128;
         let fingerprint = Self { modified_ns, length, inode, changed_ns, ..Self::default() };
         (fingerprint.version() == *version).then_some(fingerprint)

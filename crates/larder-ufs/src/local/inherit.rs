@@ -68,7 +68,8 @@ impl ReplacedFile {
     ) -> Result<()> {
         let inherited = permissions(self.stat.st_mode & 0o777, requested);
         let mut permissions = requested.filter(|_| is_exact).map_or(inherited, u32::from);
-        let (owner, group) = (Uid::from_raw(self.stat.st_uid), Gid::from_raw(self.stat.st_gid));
+        let owner = Uid::from_raw(self.stat.st_uid);
+        let group = Gid::from_raw(self.stat.st_gid);
         let created = fstat(&new)?;
         if (created.st_uid, created.st_gid) != (self.stat.st_uid, self.stat.st_gid)
             && fchown(&new, Some(owner), Some(group)).is_err()
@@ -108,7 +109,8 @@ impl ReplacedFile {
 
     /// Copies the extended attributes to `new`, and returns whether the ACL was preserved.
     fn copy_xattrs(&self, new: impl AsFd) -> Result<bool> {
-        let (path, mut names) = (self.path(), vec![0; ATTRIBUTE_MAX]);
+        let path = self.path();
+        let mut names = vec![0; ATTRIBUTE_MAX];
         let length = match listxattr(&path, &mut names[..]) {
             Ok(length) => length,
             // The file system has no extended attributes, or does not allow listing them.
@@ -116,7 +118,8 @@ impl ReplacedFile {
             Err(errno) => return Err(errno),
         };
         let names = names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty());
-        let (mut has_acl, mut is_acl_preserved) = (false, true);
+        let mut has_acl = false;
+        let mut is_acl_preserved = true;
         let mut value = vec![0; ATTRIBUTE_MAX];
         for name in names.filter(|name| !CONTENT_XATTRS.contains(name)) {
             let is_acl = name.starts_with(b"system.");
@@ -161,8 +164,8 @@ fn permissions(previous: u32, requested: Option<u16>) -> u32 {
         return previous;
     };
     let excluded: u32 = [0o070, 0o007].into_iter().filter(|who| requested & who & 0o444 == 0).sum();
-    let (removed, added) =
-        ((displayed_mode(previous) | excluded) & !requested, requested & !displayed_mode(previous));
+    let removed = (displayed_mode(previous) | excluded) & !requested;
+    let added = requested & !displayed_mode(previous);
     let readers = [0o070, 0o007].into_iter().filter(|who| previous & who & 0o444 != 0);
     previous & !removed | added & (0o700 | readers.sum::<u32>())
 }

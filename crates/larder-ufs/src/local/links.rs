@@ -74,7 +74,8 @@ fn change(
             utimensat(directory, name, &times(*time), AtFlags::SYMLINK_NOFOLLOW)?
         }
         EntryOperation::SetOwnership(Ownership { uid, gid, .. }) if destination.is_link() => {
-            let (uid, gid) = (uid.map(Uid::from_raw), gid.map(Gid::from_raw));
+            let uid = uid.map(Uid::from_raw);
+            let gid = gid.map(Gid::from_raw);
             // Archivers accept this error for a link.
             chownat(directory, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)
                 .map_err(|it| if it == Errno::PERM { Errno::OPNOTSUPP } else { it })?
@@ -112,7 +113,8 @@ fn open_parent<'a>(root_dir: &OpenRoot<'_>, key: &'a Key) -> Result<(OwnedFd, &'
 }
 
 fn links_in(root_dir: &OpenRoot<'_>, directory: &Key) -> Result<Vec<SymlinkEntry>, Errno> {
-    let (open, mut links) = (root_dir.resolve(directory.as_str(), DIRECTORY)?, Vec::new());
+    let open = root_dir.resolve(directory.as_str(), DIRECTORY)?;
+    let mut links = Vec::new();
     for entry in Dir::read_from(&open)? {
         let entry = entry?;
         if matches!(entry.file_type(), FileType::Symlink | FileType::Unknown)

@@ -77,7 +77,8 @@ impl Lister {
             }
             match item {
                 WalkItem::File { key, fingerprint } | WalkItem::Unreadable { key, fingerprint } => {
-                    let (key, status) = (Key::new(&key)?, fingerprint.listing_status());
+                    let key = Key::new(&key)?;
+                    let status = fingerprint.listing_status();
                     page.entries.push(ListEntry { key, status, storage_class: None });
                 }
                 WalkItem::Directory(prefix) => page.prefixes.push(prefix),

@@ -108,7 +108,8 @@ pub(super) fn apply(file: impl AsFd, attributes: &Attributes) -> Result<()> {
     if acls.filter(is_allowed).map(set).filter(Result::is_err).count() > 0 {
         mode &= !0o077;
     }
-    let (owner, group) = (Uid::from_raw(owner), Gid::from_raw(group));
+    let owner = Uid::from_raw(owner);
+    let group = Gid::from_raw(group);
     if (stat.st_uid, stat.st_gid) != (owner.as_raw(), group.as_raw())
         && fchown(&file, Some(owner), Some(group)).is_err()
         && stat.st_gid != group.as_raw()

@@ -23,7 +23,8 @@ use super::{
 pub(super) fn status(directory: &OwnedFd) -> Result<FileStatus> {
     let stat = fstat(directory)?;
     let open = openat(directory, ".", DIRECTORY | OFlags::CLOEXEC, Mode::empty());
-    let (open, fingerprint) = (open.as_ref().unwrap_or(directory), Fingerprint::from_stat(&stat));
+    let open = open.as_ref().unwrap_or(directory);
+    let fingerprint = Fingerprint::from_stat(&stat);
     let mut attributes = xattr::read(open, &fingerprint);
     match fgetxattr(open, xattr::NAME, &mut [0; 0][..]) {
         Ok(_) | Err(Errno::NODATA) => attributes.set_user_value(RECORDS_OWNERS, String::new()),

@@ -39,7 +39,8 @@ pub(super) async fn read(
     span: RangeSpec,
     condition: &Condition,
 ) -> Result<ReadOutcome> {
-    let (key, condition) = (key.clone(), condition.clone());
+    let key = key.clone();
+    let condition = condition.clone();
     let uri: Arc<str> = store.root.uri(key.as_str()).into();
     let what = Arc::clone(&uri);
     let opened = store.run_short(move |root| {
@@ -142,7 +143,8 @@ impl BodyState {
         if self.rest.is_empty() {
             return;
         }
-        let (reader, rest) = (Arc::clone(&self.reader), self.rest);
+        let reader = Arc::clone(&self.reader);
+        let rest = self.rest;
         self.rest.start = (rest.start + CHUNK).min(rest.end);
         self.ahead = Some(spawn_blocking(move || reader.chunk(rest)));
     }

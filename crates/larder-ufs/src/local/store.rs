@@ -82,7 +82,8 @@ impl LocalStore {
         &self,
         work: impl FnOnce(&LocalRoot) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (root, thread_pool) = (Arc::clone(&self.root), Arc::clone(&self.thread_pool));
+        let root = Arc::clone(&self.root);
+        let thread_pool = Arc::clone(&self.thread_pool);
         with_timeout(&self.clock, thread_pool.run(move || work(&root))).await
     }
 
@@ -127,7 +128,8 @@ impl UnderStorage for LocalStore {
     }
 
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
-        let (lister, request) = (Arc::clone(&self.lister), request.clone());
+        let lister = Arc::clone(&self.lister);
+        let request = request.clone();
         self.run_blocking(move |root| lister.page(&root.open()?, &request)).await
     }
 
@@ -151,9 +153,10 @@ impl UnderStorage for LocalStore {
         attributes: Option<&Attributes>,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
-        let (from, to) = (from.clone(), to.clone());
-        let (attributes, precondition) =
-            (attributes.cloned(), write::OwnedPrecondition::of(precondition));
+        let from = from.clone();
+        let to = to.clone();
+        let attributes = attributes.cloned();
+        let precondition = write::OwnedPrecondition::of(precondition);
         self.run_blocking(move |root| {
             write::copy(root, &from, &to, attributes.as_ref(), precondition.get())
         })

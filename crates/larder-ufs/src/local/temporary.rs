@@ -58,8 +58,8 @@ impl TemporaryFile {
         random: &Random,
         permissions: u16,
     ) -> Result<Self> {
-        let (flags, mode) =
-            (OFlags::WRONLY | OFlags::CLOEXEC, Mode::from_raw_mode(permissions.into()));
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        let mode = Mode::from_raw_mode(permissions.into());
         if can_use_tmpfile(destination) {
             match openat(&destination.directory, ".", flags | OFlags::TMPFILE, mode) {
                 // The file system does not support `O_TMPFILE`, so fall back to a named temporary

@@ -217,7 +217,8 @@ impl DirectoryWalk {
         }
         if names.is_empty() {
             let is_wanted = !path.is_empty() && self.wants_file(&path);
-            let (key, fingerprint) = (path, open.fingerprint);
+            let key = path;
+            let fingerprint = open.fingerprint;
             return Ok(is_wanted.then_some(match open.is_readable {
                 true => WalkItem::File { key, fingerprint },
                 false => WalkItem::Unreadable { key, fingerprint },

@@ -79,8 +79,10 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
     let NewFile { length, mut body, attributes, precondition } = file;
     let posix = PosixMetadata::from_attributes(attributes);
     let (sender, receiver) = mpsc::channel::<Bytes>(QUEUE);
-    let (root, key) = (Arc::clone(&store.root), key.clone());
-    let (precondition, attributes) = (OwnedPrecondition::of(precondition), attributes.clone());
+    let root = Arc::clone(&store.root);
+    let key = key.clone();
+    let precondition = OwnedPrecondition::of(precondition);
+    let attributes = attributes.clone();
     let mut writer = tokio::task::spawn_blocking(fence::inherit_blocking(move || {
         let precondition = precondition.get();
         if key.as_str().ends_with('/') && length == 0 {
@@ -221,10 +223,8 @@ pub(super) fn copy(
     let names_owner = attributes.is_some_and(|it| it.has(Attribute::Owner));
     let is_rename = attributes.is_some_and(|it| it.field(field::RENAMED).is_some());
     let attributes = attributes.filter(|_| from == to || !(names_owner || is_rename));
-    let (posix, stored) = (
-        attributes.map(PosixMetadata::from_attributes),
-        xattr::read(&source.file, &source.fingerprint),
-    );
+    let posix = attributes.map(PosixMetadata::from_attributes);
+    let stored = xattr::read(&source.file, &source.fingerprint);
     let attributes = attributes.unwrap_or(&stored);
     let failed_on = |errno| errno_to_error(errno, &root.uri(from.as_str()));
     let stat = fstat(&source.file).map_err(failed_on)?;

@@ -48,7 +48,8 @@ pub(super) fn status(file: impl AsFd, fingerprint: &Fingerprint) -> FileStatus {
 }
 
 pub(super) fn read(file: impl AsFd, fingerprint: &Fingerprint) -> Attributes {
-    let (mut value, mut attributes) = ([0; LENGTH_MAX], Attributes::default());
+    let mut value = [0; LENGTH_MAX];
+    let mut attributes = Attributes::default();
     let Ok(length) = fgetxattr(file, NAME, &mut value[..]) else { return attributes };
     let mut stored: StoredAttributes = serde_json::from_slice(&value[..length]).unwrap_or_default();
     for (name, header) in attributes.headers_mut() {

@@ -44,7 +44,8 @@ pub struct StoreContext {
 impl StoreContext {
     /// Creates a context with its own budgets, shared only by the stores that are opened with it.
     pub fn new(clock: Clock, metrics: Arc<Metrics>, memory: MemoryBudget) -> Self {
-        let (random, budgets) = (Arc::new(Random::new()), Budgets::default());
+        let random = Arc::new(Random::new());
+        let budgets = Budgets::default();
         let capabilities = CapabilityTable::default();
         Self { clock, random, metrics, budgets, memory, capabilities }
     }
@@ -80,8 +81,11 @@ pub fn open_in(
 ) -> Result<MountedStore> {
     let limits = limits(config)?;
     let meter = Meter::new(mount, Arc::clone(&context.metrics), context.clock.clone());
-    let (skipped, own_directories) = (SkippedNames::default(), OwnDirectories::default());
-    let (mut s3, mut local, mut remote) = (None, None, None);
+    let skipped = SkippedNames::default();
+    let own_directories = OwnDirectories::default();
+    let mut s3 = None;
+    let mut local = None;
+    let mut remote = None;
     let share_of = |address: &str| {
         let spec = ShareSpec { mount, limits };
         context.budgets.share(address, spec, context.clock.clone(), Arc::clone(&context.metrics))

@@ -83,10 +83,14 @@ impl MountedStore {
     }
 
     fn from_layers(inner: Arc<dyn UnderStorage>, layers: Option<Layers>) -> Self {
-        let (skipped, own_directories) = (SkippedNames::default(), OwnDirectories::default());
+        let skipped = SkippedNames::default();
+        let own_directories = OwnDirectories::default();
         let write_permits =
             Arc::new(Semaphore::new(max_write_permits(default_concurrent_requests())));
-        let (s3, local, remote, locks) = (None, None, None, KeyLocks::default());
+        let s3 = None;
+        let local = None;
+        let remote = None;
+        let locks = KeyLocks::default();
         Self {
             inner,
             layers,

@@ -23,7 +23,8 @@ impl MountedStore {
         } else {
             let precondition =
                 expected.map_or(WritePrecondition::IfAbsent, WritePrecondition::IfVersion);
-            let (length, attributes) = (content.len() as u64, &Attributes::default());
+            let length = content.len() as u64;
+            let attributes = &Attributes::default();
             let body = stream::iter([Ok(content)]).boxed();
             let file = NewFile { length, body, attributes, precondition };
             self.foreground().write(key, file).await.map(drop)

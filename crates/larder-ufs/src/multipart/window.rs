@@ -111,8 +111,10 @@ mod tests {
     /// Simulates an upload of 128 parts in steps of a millisecond. Returns its duration and the
     /// final window.
     fn simulate(stream_rate: u64, link_rate: u64) -> (Duration, usize) {
-        let (mut window, mut now) = (PartWindow::new(WINDOW_MAX), Duration::ZERO);
-        let (mut unsent, mut sending) = (128, Vec::new());
+        let mut window = PartWindow::new(WINDOW_MAX);
+        let mut now = Duration::ZERO;
+        let mut unsent = 128;
+        let mut sending = Vec::new();
         while unsent > 0 || !sending.is_empty() {
             while unsent > 0 && sending.len() < window.size() {
                 sending.push((window.start_part(now), 0));

@@ -76,7 +76,8 @@ mod tests {
             let filled = settings.completed_from(&environment);
             (filled.region.unwrap_or_default(), filled.endpoint)
         };
-        let (plain, work) = (S3Config::default(), Some("http://work".to_owned()));
+        let plain = S3Config::default();
+        let work = Some("http://work".to_owned());
         assert_eq!(fill(&plain, ("", "")), ("eu-west-1".into(), None));
         assert_eq!(fill(&plain, ("AWS_PROFILE", "work")), ("eu-west-2".into(), work.clone()));
         let named = S3Config { profile: Some("work".into()), ..S3Config::default() };

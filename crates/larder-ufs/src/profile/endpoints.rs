@@ -121,7 +121,8 @@ mod tests {
         ] {
             let variables =
                 [("AWS_USE_FIPS_ENDPOINT", fips), ("AWS_USE_DUALSTACK_ENDPOINT", dual_stack)];
-            let (profile, environment) = (Profile::default(), Environment::fixed(variables));
+            let profile = Profile::default();
+            let environment = Environment::fixed(variables);
             let url =
                 profile.service_url(&environment, service, region, profile.variant(&environment));
             assert_eq!(url, format!("https://{host}"));

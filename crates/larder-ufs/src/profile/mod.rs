@@ -91,8 +91,8 @@ impl Profile {
         let mut values = section.cloned().unwrap_or_default();
         values.extend(credentials.unwrap_or_default());
         let linked = |setting, word| named_section(word, values.get(setting)?, &config).cloned();
-        let (services, sso_session) =
-            (linked("services", "services"), linked("sso_session", "sso-session"));
+        let services = linked("services", "services");
+        let sso_session = linked("sso_session", "sso-session");
         Self { is_known, values, services, sso_session }
     }
 
@@ -144,7 +144,8 @@ impl ProfileKeys {
                 .map(|it| crate::location::unquoted(it).to_owned())
                 .filter(|it| !it.is_empty())
         };
-        let (id, secret) = (get("aws_access_key_id"), get("aws_secret_access_key"));
+        let id = get("aws_access_key_id");
+        let secret = get("aws_secret_access_key");
         let Some(id) = id else { return Ok(None) };
         let Some(secret) = secret else {
             return Err("aws_access_key_id is set but aws_secret_access_key is missing".to_owned());

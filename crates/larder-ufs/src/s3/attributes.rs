@@ -114,7 +114,8 @@ impl S3Store {
         known: Option<&FileStatus>,
         lookups: Lookups,
     ) -> Result<Attributes> {
-        let (mut found, is_own) = (Attributes::default(), self.has_written(key, known));
+        let mut found = Attributes::default();
+        let is_own = self.has_written(key, known);
         if !is_own && known.is_some_and(FileStatus::is_from_write) {
             let status = self.fetch_status(key).await?;
             found.absorb(&status.attributes.unwrap_or_default());
@@ -253,7 +254,8 @@ impl S3Store {
     /// Returns whether objects may have grants that a write has to repeat.
     fn may_have_acls(&self) -> bool {
         let mut names = self.opened_with.0.write_headers.keys().map(|it| it.to_ascii_lowercase());
-        let (memory, now) = (&self.attribute_memory, self.client.http.clock().elapsed());
+        let memory = &self.attribute_memory;
+        let now = self.client.http.clock().elapsed();
         let is_denied = memory.acl_denied.lock().is_some_and(|at| now < at + TRUSTED_FOR);
         // MinIO reports one fixed ACL, and Google accepts no grants in S3's format.
         !(memory.lacks_acls.load(Ordering::Relaxed)
@@ -275,8 +277,10 @@ impl S3Store {
 
     /// Returns the headers that repeat an object's ACL; none if it is private.
     async fn grants(&self, key: &Key) -> Result<Vec<(String, String)>> {
-        let (name, uri) = (self.client.endpoint.name_to_find(key)?, self.client.endpoint.uri(key));
-        let (reply, memory) = (self.request_acl(&name).await?, &self.attribute_memory);
+        let name = self.client.endpoint.name_to_find(key)?;
+        let uri = self.client.endpoint.uri(key);
+        let reply = self.request_acl(&name).await?;
+        let memory = &self.attribute_memory;
         // That object may belong to another account, so only a denial for an own one is general.
         let own = memory.last_written.lock().clone();
         if let Some(own) = own.filter(|_| reply.status() == StatusCode::FORBIDDEN)
@@ -344,7 +348,8 @@ impl S3Store {
     }
 
     async fn setting(&self, name: &'static str) -> Result<BucketSetting> {
-        let (settings, now) = (&self.attribute_memory.settings, self.client.http.clock().elapsed());
+        let settings = &self.attribute_memory.settings;
+        let now = self.client.http.clock().elapsed();
         settings.remove_if(name, |(_, at)| *at + TRUSTED_FOR <= now);
         let fetch = async {
             let query = [(name, "")];
@@ -372,7 +377,8 @@ impl S3Store {
 /// Converts an `AccessControlPolicy` to one header for each permission.
 fn grant_headers(policy: &Element) -> Vec<(String, String)> {
     let owner = policy.child("Owner").and_then(|owner| owner.text("ID"));
-    let (mut headers, mut is_private) = (Vec::<(String, String)>::new(), true);
+    let mut headers = Vec::<(String, String)>::new();
+    let mut is_private = true;
     for grant in policy.all("AccessControlList").flat_map(|list| list.all("Grant")) {
         let Some((grantee, permission)) = grant.child("Grantee").zip(grant.text("Permission"))
         else {

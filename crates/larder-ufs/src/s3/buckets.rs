@@ -33,7 +33,8 @@ pub struct BucketInfo {
 impl S3Store {
     /// Returns the bucket's creation date, which only ListBuckets reports.
     pub(crate) async fn bucket_creation_date(&self) -> Result<Option<String>> {
-        let ((settings, environment), client) = (&self.opened_with, &self.client);
+        let (settings, environment) = &self.opened_with;
+        let client = &self.client;
         let all = Box::pin(list_buckets(settings, environment, client.http.clock().clone()));
         let mut all = self.meter.count("list", all).await?.into_iter();
         Ok(all.find(|bucket| bucket.name == client.endpoint.bucket).and_then(|it| it.created))
@@ -55,7 +56,8 @@ pub async fn list_buckets(
     let capabilities = CapabilityTable::default().for_bucket(endpoint.authority(), "");
     let client = BucketClient::new((endpoint, capabilities), &settings, environment, clock)?;
     let what = format!("the list of buckets at {}", client.endpoint.authority());
-    let (mut buckets, mut token) = (Vec::new(), String::new());
+    let mut buckets = Vec::new();
+    let mut token = String::new();
     for _ in 0..PAGES_MAX {
         // Request pagination, because AWS only includes regions in paginated responses.
         let mut query = vec![("max-buckets", "1000")];

@@ -159,8 +159,8 @@ impl S3Store {
                 (buffered.buffer.source(), buffered.length())
             }
             UploadPayload::Rereadable(part) | UploadPayload::WithMd5(part) => {
-                let (bytes, length) =
-                    ((part.read_for_checksum)(part.range).await?, part.range.length());
+                let bytes = (part.read_for_checksum)(part.range).await?;
+                let length = part.range.length();
                 let (name, value) = match checksum {
                     UploadChecksum::Md5 => (CONTENT_MD5, md5(bytes).await?),
                     _ => (CRC32, crc32(bytes).await?),

@@ -75,7 +75,8 @@ impl<'a> S3Call<'a> {
     pub(super) fn repeatable(self, body: &'a str) -> impl Fn() -> Self + Send + Sync {
         let Self { method, name, query, headers, accepts_gzip, wait, signer, .. } = self;
         move || {
-            let (method, headers) = (method.clone(), headers.clone());
+            let method = method.clone();
+            let headers = headers.clone();
             let body = OutgoingBody::from_bytes(body.to_owned());
             Self { method, name, query, headers, body, accepts_gzip, wait, signer }
         }
@@ -153,7 +154,8 @@ impl BucketClient {
         let credential_http = http.with_proxies(Proxies::for_credentials(environment));
         let signer = S3Signer::new(settings, environment, credential_http, clock);
         let via = settings.via.as_deref().and_then(|via| via.parse().ok());
-        let (requester_pays, presence) = (settings.requester_pays, BucketPresence::default());
+        let requester_pays = settings.requester_pays;
+        let presence = BucketPresence::default();
         let write_headers = WriteHeaders::new(&settings.write_headers)?;
         Ok(Self {
             endpoint,
@@ -196,7 +198,8 @@ impl BucketClient {
             parts.headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
         if self.requester_pays {
-            let (name, payer) = ("x-amz-request-payer", HeaderValue::from_static("requester"));
+            let name = "x-amz-request-payer";
+            let payer = HeaderValue::from_static("requester");
             parts.headers.insert(name, payer);
         }
         let send = |mut signed: Request<OutgoingBody>, attempt| async move {

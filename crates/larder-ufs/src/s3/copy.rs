@@ -150,7 +150,8 @@ impl S3Store {
         let source = from.status;
         let copy =
             attributes_of_copy(attributes.map(|new| with_content_type(new, to)).as_ref(), source);
-        let (name, what) = (self.client.endpoint.name_to_write(to)?, self.client.endpoint.uri(to));
+        let name = self.client.endpoint.name_to_write(to)?;
+        let what = self.client.endpoint.uri(to);
         let target = UploadTarget { name: &name, what: &what, query: &[], precondition };
         if from.is_in_parts {
             let etag = self.copy_parts(from, &target, &copy).await?;
@@ -249,8 +250,8 @@ impl S3Store {
         }
         Box::pin(from.store.warn_of_annotations(from.key)).await?;
         let parts = PartLayout::new(from.status.length, COPY_PART_SIZE);
-        let (exact, any) =
-            (CopySource { is_exact: true, ..from }, CopySource { is_exact: false, ..from });
+        let exact = CopySource { is_exact: true, ..from };
+        let any = CopySource { is_exact: false, ..from };
         let copy = |from| {
             Box::pin(self.put_parts(target, headers.clone(), PartSource::Object(from), parts))
         };

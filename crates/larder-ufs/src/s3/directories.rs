@@ -22,7 +22,8 @@ impl S3Store {
         if self.client.server() != ServerKind::SeaweedFs || !marker.as_str().ends_with('/') {
             return Ok(());
         }
-        let (mut directories, mut listed) = (vec![marker.to_string()], 0);
+        let mut directories = vec![marker.to_string()];
+        let mut listed = 0;
         while let Some(prefix) = directories.get(listed).cloned() {
             let delimiter = Some("/".to_owned());
             let request = ListRequest { prefix, delimiter, max: 1_000, ..ListRequest::default() };

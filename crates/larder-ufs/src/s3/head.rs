@@ -175,7 +175,8 @@ mod tests {
             let status = status(&parsed.collect(), 5, "k").expect("a status");
             !status.attributes.expect("attributes").passed_on.is_empty()
         };
-        let (in_parts, crc32) = (("etag", "abc-2"), ("x-amz-checksum-crc32", "0n1OSA=="));
+        let in_parts = ("etag", "abc-2");
+        let crc32 = ("x-amz-checksum-crc32", "0n1OSA==");
         assert!(!is_kept(&[in_parts, crc32]));
         assert!(is_kept(&[("etag", "abc"), crc32]));
         assert!(is_kept(&[in_parts, crc32, (CHECKSUM_TYPE, "FULL_OBJECT")]));

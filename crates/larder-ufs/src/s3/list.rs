@@ -84,7 +84,8 @@ impl S3Store {
         }
         let http = &self.client.http;
         let document = http.collect(reply.into_body(), PAGE_MAX, http.read_timeout()).await?;
-        let (mount_prefix, skipped) = (endpoint.prefix(), &self.skipped);
+        let mount_prefix = endpoint.prefix();
+        let skipped = &self.skipped;
         let mut page =
             parse_page(&document, &ListContext { mount_prefix, prefix: &prefix, skipped })
                 .map_err(|error| error.context(format!("listing {what}")))?;

@@ -58,8 +58,8 @@ impl OpenS3Upload {
         attributes: &Attributes,
         base: Option<FileStatus>,
     ) -> Result<Self> {
-        let (name, uri) =
-            (store.client.endpoint.name_to_write(key)?, store.client.endpoint.uri(key));
+        let name = store.client.endpoint.name_to_write(key)?;
+        let uri = store.client.endpoint.uri(key);
         let headers = store.attribute_headers(&with_content_type(attributes, key)).await?;
         let target = target(&name, &uri);
         let base = base.filter(|_| can_copy_parts(store, &name));
@@ -96,9 +96,11 @@ impl OpenStoreUpload for OpenS3Upload {
     }
 
     async fn send(&self, part: &FilePart) -> Result<()> {
-        let (store, target) = (&*self.store, target(&self.name, &self.uri));
+        let store = &*self.store;
+        let target = target(&self.name, &self.uri);
         let to = ActiveUpload { target: &target, id: self.unfinished.id(), flow: &self.flow };
-        let (number, length) = (u64::from(part.number), part.range.length());
+        let number = u64::from(part.number);
+        let length = part.range.length();
         let put = || async move {
             if self.base.is_some() {
                 return store.put_part(to, number, UploadPayload::WithMd5(part)).await;

@@ -210,14 +210,16 @@ struct ItemRange {
 /// Returns a page in byte order, whose `next` is the key to resume after. Returns `None` if the
 /// store's pages do not advance as expected for tree order.
 async fn sorted_page(store: &impl PageSource, request: &ListRequest) -> Result<Option<ListPage>> {
-    let (prefix, max) = (request.prefix.as_str(), request.max.clamp(1, 1_000) as usize);
+    let prefix = request.prefix.as_str();
+    let max = request.max.clamp(1, 1_000) as usize;
     let is_delimited = request.delimiter.as_deref() == Some("/");
     let mut start = match &request.start {
         ListStart::After(key) if key.starts_with(prefix) => key.clone(),
         ListStart::After(key) if key.as_str() > prefix => return Ok(Some(ListPage::default())),
         _ => String::new(),
     };
-    let (mut items, mut rounds) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut rounds = 0;
     let next = loop {
         let listing = SortedListing { store, prefix, is_delimited, wanted: max - items.len() };
         start = listing.skip_rolled_up(start);
@@ -300,7 +302,8 @@ impl<P: PageSource> SortedListing<'_, P> {
     /// Fetches one page from the store, and determines the last name up to which no item is missing
     /// in byte order.
     async fn fetch_range(&self, start: &str) -> Result<ItemRange> {
-        let (inside, after_directory) = (format!("{}/", self.prefix), end_of(self.prefix));
+        let inside = format!("{}/", self.prefix);
+        let after_directory = end_of(self.prefix);
         if self.prefix.is_empty() || !start.starts_with(&inside) || start == after_directory {
             return self.fetch_range_once(start).await;
         }
@@ -448,8 +451,9 @@ mod tests {
 
     impl PageSource for Model {
         async fn page(&self, request: &ListRequest) -> Result<ListPage> {
-            let (names, mut page) = (self.names(request), ListPage::default());
-            page.next = (names.len() > request.max as usize).then(String::new);
+            let names = self.names(request);
+            let next = (names.len() > request.max as usize).then(String::new);
+            let mut page = ListPage { next, ..ListPage::default() };
             for name in names.into_iter().take(request.max as usize) {
                 if request.delimiter.is_some() && name[request.prefix.len()..].contains('/') {
                     page.prefixes.push(name);
@@ -481,7 +485,8 @@ mod tests {
     #[tokio::test]
     async fn pages_have_all_keys_in_byte_order() {
         for (seed, is_tree) in (0..40).map(|seed| (seed, seed % 4 > 0)) {
-            let (store, sorted) = (Model::random(seed, is_tree), Model::random(seed, false));
+            let store = Model::random(seed, is_tree);
+            let sorted = Model::random(seed, false);
             let middle = after(store.keys.iter().nth(seed as usize % 15).expect("enough keys"));
             for prefix in ["", "a", "a/", "a-"] {
                 for (max, delimiter, start) in [

@@ -129,8 +129,10 @@ impl S3Store {
         check: Option<PreconditionCheck>,
     ) -> Result<PassthroughResponse> {
         let Some(check) = check else { return self.forward(request).await };
-        let (outcome, is_deferred) = (Arc::new(Mutex::new(None)), check.is_deferred);
-        let (store, slot) = (Arc::clone(self), Arc::clone(&outcome));
+        let outcome = Arc::new(Mutex::new(None));
+        let is_deferred = check.is_deferred;
+        let store = Arc::clone(self);
+        let slot = Arc::clone(&outcome);
         let gate = async move {
             let outcome = store.evaluate(&check).await?;
             let is_refused = matches!(outcome, PreconditionOutcome::Refuse(..));

@@ -188,7 +188,8 @@ impl PreconditionProbe<'_> {
 
     async fn run(&mut self, kind: PreconditionKind) -> Result<bool> {
         self.check_can_delete().await?;
-        let (absent, wrong) = ((IF_NONE_MATCH, "*"), (IF_MATCH, WRONG_ETAG));
+        let absent = (IF_NONE_MATCH, "*");
+        let wrong = (IF_MATCH, WRONG_ETAG);
         match kind {
             PreconditionKind::PutAbsent
             | PreconditionKind::MarkerAbsent
@@ -224,7 +225,8 @@ impl PreconditionProbe<'_> {
             | PreconditionKind::MarkerAbsent => self.put(&self.name.clone(), &[condition]).await,
             PreconditionKind::CompleteAbsent | PreconditionKind::CompleteVersion => {
                 let (id, parts) = self.open_upload().await?;
-                let (name, query) = (self.name.clone(), [("uploadId", id.as_str())]);
+                let name = self.name.clone();
+                let query = [("uploadId", id.as_str())];
                 let call = S3Call::new(Method::POST, Some(&name)).query(&query);
                 self.send_write(call, &[condition], &parts).await.inspect(|_| self.upload = None)
             }
@@ -355,7 +357,8 @@ impl PreconditionProbe<'_> {
         let call = call.repeatable(body);
         let send = || store.exchange(operation, call());
         let (head, bytes) = store.step(Access::Write(&self.name), repeat, send).await?.into_parts();
-        let (mut status, headers) = (head.status, head.headers);
+        let mut status = head.status;
+        let headers = head.headers;
         let document = xml::parse(&bytes).ok();
         // Check the body for an error, because a copy or multipart completion can fail after the
         // 200 status has been sent.
@@ -406,7 +409,8 @@ impl PreconditionProbe<'_> {
     /// Returns all versions and delete markers of this probe's scratch objects, if the store can
     /// list them.
     async fn listed_versions(&self) -> Option<Vec<(String, Option<String>)>> {
-        let (store, stem) = (self.store, self.name.trim_end_matches('/'));
+        let store = self.store;
+        let stem = self.name.trim_end_matches('/');
         let query = [("prefix", stem), ("versions", "")];
         let reply =
             store.request("list", S3Call::new(Method::GET, None).query(&query)).await.ok()?;

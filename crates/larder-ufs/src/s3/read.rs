@@ -219,7 +219,8 @@ impl S3Store {
     /// Converts a 200 or 206 response into a read outcome.
     fn content(&self, reply: Response<Incoming>, request: &RangeRead<'_>) -> Result<ReadOutcome> {
         let reply = request.parse_response(reply)?;
-        let (headers, what) = (&reply.head.headers, request.what);
+        let headers = &reply.head.headers;
+        let what = request.what;
         let status = match reply.part {
             Some((_, total)) => head::without_checksums(head::status(headers, total, what)?),
             None => head::status(headers, head::content_length(headers, what)?, what)?,

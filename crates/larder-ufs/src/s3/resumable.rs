@@ -75,8 +75,8 @@ impl S3Store {
         key: &Key,
         file: &ResumableFile<'_>,
     ) -> Result<ReadyUpload> {
-        let (name, what) =
-            (self.client.endpoint.name_to_write(key)?, self.client.endpoint.uri(key));
+        let name = self.client.endpoint.name_to_write(key)?;
+        let what = self.client.endpoint.uri(key);
         let target = UploadTarget {
             name: &name,
             what: &what,
@@ -98,7 +98,8 @@ impl S3Store {
         let has_all = existing.len() as u64 == parts.count();
         let upload = ActiveUpload { target: &target, id: &token.id, flow: &self.part_flow(&name) };
         let buffered = if self.supports_trailers() { 0 } else { token.part_size };
-        let (numbered, mut parts) = ((1_u64..).zip(parts.ranges()), Vec::new());
+        let numbered = (1_u64..).zip(parts.ranges());
+        let mut parts = Vec::new();
         let mut sending = FuturesOrdered::new();
         for (number, range) in numbered {
             while !upload.flow.may_add_part(sending.len(), buffered)
@@ -135,8 +136,8 @@ impl S3Store {
         ready: ReadyUpload,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
-        let (name, what) =
-            (self.client.endpoint.name_to_write(key)?, self.client.endpoint.uri(key));
+        let name = self.client.endpoint.name_to_write(key)?;
+        let what = self.client.endpoint.uri(key);
         let target = UploadTarget { name: &name, what: &what, query: &[], precondition };
         let etag = self.complete_conditionally(&target, &ready.upload, ready.parts).await;
         // The store still lists the parts of such an upload, but will never complete it.
@@ -201,7 +202,8 @@ impl S3Store {
         target: &UploadTarget<'_>,
         upload: &str,
     ) -> Result<Option<BTreeMap<u64, (u64, UploadedPart)>>> {
-        let (mut existing, mut after) = (BTreeMap::new(), "0".to_owned());
+        let mut existing = BTreeMap::new();
+        let mut after = "0".to_owned();
         loop {
             let query = [("part-number-marker", after.as_str()), ("uploadId", upload)];
             let call = S3Call::new(Method::GET, Some(target.name)).query(&query);

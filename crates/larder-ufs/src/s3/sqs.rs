@@ -128,14 +128,16 @@ impl SqsQueue {
             .body(OutgoingBody::empty());
         let request =
             request.map_err(|error| Error::invalid("invalid queue URL").with_source(error))?;
-        let (signer, region) = (&self.signer, &self.region);
+        let signer = &self.signer;
+        let region = &self.region;
         let credentials = AwsAuthenticator { signer, service: "sqs", region, client_keys: None };
         let wait = Duration::from_secs(LONG_POLL_S) + RESPONSE_WAIT;
         let send = |signed: Request<OutgoingBody>, _| {
             self.http.exchange(signed.map(|_| body.clone()), REPLY_MAX, wait)
         };
         let reply = send_authenticated((&credentials, self.http.clock()), request, send).await?;
-        let (status, json) = (reply.status(), serde_json::from_slice::<Value>(reply.body()));
+        let status = reply.status();
+        let json = serde_json::from_slice::<Value>(reply.body());
         if status.is_success() {
             return json.map_err(|_| Error::unavailable("the response is not that of SQS"));
         }

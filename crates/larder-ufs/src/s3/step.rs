@@ -58,7 +58,8 @@ impl S3Store {
         let failures = Mutex::new(Vec::<Option<Error>>::new());
         let failures = || failures.lock();
         let attempt = || async {
-            let (is_first, request) = (failures().is_empty(), Box::pin(request()));
+            let is_first = failures().is_empty();
+            let request = Box::pin(request());
             let result = match is_first {
                 true => request.await,
                 false => self.meter.count("write", request).await,

@@ -25,8 +25,8 @@ impl S3Store {
         content: Bytes,
         expected: Option<&Version>,
     ) -> Result<()> {
-        let (name, what) =
-            (&self.client.endpoint.name_to_write(key)?, &self.client.endpoint.uri(key));
+        let name = &self.client.endpoint.name_to_write(key)?;
+        let what = &self.client.endpoint.uri(key);
         let target =
             &UploadTarget { name, what, query: &[], precondition: WritePrecondition::None };
         let length = content.len() as u64;

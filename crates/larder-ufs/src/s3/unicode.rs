@@ -28,7 +28,8 @@ fn authorization(parts: &Parts, secret: &str) -> Option<HeaderValue> {
     let header = |name: &str| parts.headers.get(name)?.to_str().ok();
     let (front, _) = header("authorization")?.split_once("Signature=")?;
     let field = |name: &str| front.split_once(name)?.1.split(',').next();
-    let (scope, names) = (field("Credential=")?.split_once('/')?.1, field("SignedHeaders=")?);
+    let scope = field("Credential=")?.split_once('/')?.1;
+    let names = field("SignedHeaders=")?;
     // Path and query are already in canonical encoding, so they are not encoded again.
     let pairs = parts.uri.query().unwrap_or_default().split_terminator('&');
     let mut pairs: Vec<_> = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect();

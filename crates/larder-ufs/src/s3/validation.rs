@@ -197,7 +197,8 @@ impl BucketClient {
             return Ok(Verdict::Resolved);
         }
         let mut verdicts = self.key_verdicts.0.lock().await;
-        let (known, now) = (&mut verdicts[key.form as usize], self.http.clock().elapsed());
+        let known = &mut verdicts[key.form as usize];
+        let now = self.http.clock().elapsed();
         match *known {
             Some((verdict, until)) if verdict == Verdict::Resolved || now < until => Ok(verdict),
             _ => Ok(known.insert((self.probe_form(key).await?, now + VERDICT_LIFETIME)).0),

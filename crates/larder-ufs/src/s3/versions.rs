@@ -50,7 +50,8 @@ impl S3Store {
         at: UnixMillis,
         mut cursor: VersionCursor,
     ) -> Result<(Vec<ListEntry>, Option<VersionCursor>)> {
-        let (mount_prefix, markers) = (self.client.endpoint.prefix(), cursor.markers.take());
+        let mount_prefix = self.client.endpoint.prefix();
+        let markers = cursor.markers.take();
         let prefix = &format!("{mount_prefix}{prefix}");
         let mut query = vec![("versions", ""), ("encoding-type", "url"), ("prefix", prefix)];
         let names = ["key-marker", "version-id-marker"].into_iter();
@@ -70,7 +71,8 @@ impl S3Store {
                 .text("LastModified")
                 .and_then(|it| OffsetDateTime::parse(it, &Rfc3339).ok());
             let time = time.ok_or_else(|| invalid_listing("a version has no time"))?;
-            let (key, time) = (name(version, "Key"), time.unix_timestamp_nanos() / 1_000_000);
+            let key = name(version, "Key");
+            let time = time.unix_timestamp_nanos() / 1_000_000;
             if time > at.0.into() && version.text("VersionId").is_none_or(|it| it == "null") {
                 return Err(Error::unsupported(
                     "the bucket was changed without versioning after that time; choose a later one",
@@ -91,8 +93,8 @@ impl S3Store {
                 return Err(invalid_listing("the listing of versions is stuck"));
             }
         }
-        let (context, mut entries) =
-            (ListContext { mount_prefix, prefix, skipped: &self.skipped }, Vec::new());
+        let context = ListContext { mount_prefix, prefix, skipped: &self.skipped };
+        let mut entries = Vec::new();
         for (name, (_, version)) in complete.iter().filter(|it| it.1.1.name == "Version") {
             match context.key(name).and_then(|key| Ok(key.zip(Some(list::status(version)?)))) {
                 Ok(Some((key, status))) => {
@@ -108,10 +110,8 @@ impl S3Store {
 
     async fn bucket_document(&self, query: &[(&str, &str)], what: &str) -> Result<Element> {
         let request = async {
-            let (reply, http) = (
-                self.client.send(S3Call::new(Method::GET, None).query(query)).await?,
-                &self.client.http,
-            );
+            let reply = self.client.send(S3Call::new(Method::GET, None).query(query)).await?;
+            let http = &self.client.http;
             if reply.status() != StatusCode::OK {
                 return Err(self.client.response_error(reply, what).await);
             }

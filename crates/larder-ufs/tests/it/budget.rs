@@ -209,7 +209,8 @@ async fn advancing_queue_extends_the_wait_limit() {
 async fn request_rate_is_limited_per_mount() {
     let fixture = BudgetFixture::new();
     let limits = MountLimits { requests_per_second: Some(50), ..limits(128) };
-    let (share, free) = (fixture.share("lake", limits), fixture.share("sea", self::limits(128)));
+    let share = fixture.share("lake", limits);
+    let free = fixture.share("sea", self::limits(128));
     let requests: Vec<StatTask> = (0..400).map(|_| fixture.spawn_stat(&share, &bulk())).collect();
     fixture.settle().await;
     let mut before = fixture.stats();
@@ -297,7 +298,8 @@ async fn throttle(fixture: &BudgetFixture, share: &BudgetShare, keys: &[String])
     fixture.faults.add(Rule::on(Operation::Stat, Toxic::Fail(ErrorKind::Exhausted)));
     let mut requests = tokio::task::JoinSet::new();
     for key in keys.iter().cycle().take(130) {
-        let (store, key) = (fixture.with(share, &foreground()), Key::new(key).expect("legal"));
+        let store = fixture.with(share, &foreground());
+        let key = Key::new(key).expect("legal");
         requests.spawn(async move { store.stat(&key).await });
         fixture.advance(Duration::from_millis(10)).await;
     }
@@ -308,7 +310,8 @@ async fn throttle(fixture: &BudgetFixture, share: &BudgetShare, keys: &[String])
 /// Returns whether 20 requests for `key` are sent without a delay.
 async fn is_unlimited(fixture: &BudgetFixture, share: &BudgetShare, key: &str) -> bool {
     let stat = |_| {
-        let (store, key) = (fixture.with(share, &foreground()), Key::new(key).expect("legal"));
+        let store = fixture.with(share, &foreground());
+        let key = Key::new(key).expect("legal");
         tokio::spawn(async move { store.stat(&key).await })
     };
     let requests: Vec<_> = (0..20).map(stat).collect();
@@ -328,7 +331,8 @@ async fn throttling_limits_only_the_prefix_that_it_concerns_and_only_for_seconds
         (spread("#/file"), "new/file", None),
     ] {
         let fixture = BudgetFixture::new();
-        let (share, other) = (fixture.share("lake", limits(8)), fixture.share("sea", limits(8)));
+        let share = fixture.share("lake", limits(8));
+        let other = fixture.share("sea", limits(8));
         throttle(&fixture, &share, &throttled).await;
         assert!(!is_unlimited(&fixture, &share, limited).await, "{limited}");
         assert!(fixture.limit() >= 5.0, "{}", fixture.limit());
@@ -531,7 +535,8 @@ fn a_body_may_be_dropped_outside_the_runtime() {
     let content = runtime.block_on(read(&fixture.with(&share, &foreground())));
     let done = Arc::new(AtomicBool::new(false));
     runtime.block_on(async {
-        let (next, done) = (fixture.with(&share, &foreground()), Arc::clone(&done));
+        let next = fixture.with(&share, &foreground());
+        let done = Arc::clone(&done);
         tokio::spawn(async move {
             next.stat(&key()).await.expect("a permit");
             done.store(true, Ordering::SeqCst);

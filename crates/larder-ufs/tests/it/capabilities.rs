@@ -34,7 +34,8 @@ async fn rejected_checksum_mode_header_is_dropped() {
     })
     .await;
     for begins_with_status in [true, false] {
-        let (store, before) = (open(&server).foreground(), server.heads().len());
+        let store = open(&server).foreground();
+        let before = server.heads().len();
         if begins_with_status {
             store.stat(&key("k")).await.expect("a status");
         }

@@ -111,7 +111,8 @@ async fn trailer_is_sent_only_if_store_supports_checksums() {
         write(&*store, Bytes::from_static(b"hello")).await.expect("written");
         write(&*store, Bytes::from(vec![b'a'; 600_000])).await.expect("written");
         let put = server.heads().iter().rposition(|head| head.starts_with("PUT")).expect("a PUT");
-        let (head, body) = (&server.heads()[put], &server.bodies()[put]);
+        let head = &server.heads()[put];
+        let body = &server.bodies()[put];
         assert_eq!(head.contains("content-encoding: aws-chunked\r\n"), is_supported, "{head}");
         assert_eq!(
             head.contains("x-amz-trailer: x-amz-checksum-crc32\r\n"),

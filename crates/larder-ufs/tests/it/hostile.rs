@@ -166,7 +166,8 @@ async fn not_modified_without_date_switches_to_head() {
         Reply::new("200 OK", &dated.replace("v1", "v2"), "new"),
     ])
     .await;
-    let (store, same) = (open(&server), Condition::NoneMatch(Version::new("v1")));
+    let store = open(&server);
+    let same = Condition::NoneMatch(Version::new("v1"));
     for date in [None, Some(UnixMillis(9_000))] {
         let outcome = store.read(&key("k"), RangeSpec::All, &same).await;
         assert!(matches!(outcome, Ok(ReadOutcome::Unchanged { modified }) if modified == date));
@@ -199,10 +200,12 @@ async fn a_file_whose_bucket_is_gone_is_not_deleted() {
 #[tokio::test]
 async fn a_bucket_that_was_reported_gone_no_longer_counts_as_seen() {
     let missing = |body| Reply::new("404 Not Found", "", body);
-    let (found, gone) = (Reply::new("200 OK", "", ""), "<Error><Code>NoSuchBucket</Code></Error>");
+    let found = Reply::new("200 OK", "", "");
+    let gone = "<Error><Code>NoSuchBucket</Code></Error>";
     let replies = vec![missing(""), found, missing(gone), missing(""), missing("")];
     let server = Server::start(replies).await;
-    let (store, key) = (open(&server), key("k"));
+    let store = open(&server);
+    let key = key("k");
     assert_eq!(store.stat(&key).await.expect_err("404").kind(), ErrorKind::NotFound);
     assert!(store.read(&key, RangeSpec::All, &Condition::None).await.is_err());
     assert_eq!(store.stat(&key).await.expect_err("404").kind(), ErrorKind::Unavailable);

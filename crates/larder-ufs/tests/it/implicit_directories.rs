@@ -56,7 +56,8 @@ fn supports_xattrs(directory: &Path) -> bool {
 #[tokio::test]
 async fn implicit_directories_are_pruned_and_explicit_ones_stay() {
     let directory = tempfile::tempdir().expect("a scratch directory");
-    let (root, store) = (directory.path(), open(directory.path(), Duration::ZERO));
+    let root = directory.path();
+    let store = open(directory.path(), Duration::ZERO);
     if !supports_xattrs(root) {
         return;
     }

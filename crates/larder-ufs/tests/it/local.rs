@@ -222,7 +222,8 @@ async fn empty_directory_is_a_marker_in_every_operation() {
         assert_eq!(kind(&store, name).await, Some(ErrorKind::NotFound), "{name}");
     }
     // Single-key pages visit every key exactly once.
-    let (mut start, mut found) = (ListStart::Beginning, Vec::new());
+    let mut start = ListStart::Beginning;
+    let mut found = Vec::new();
     loop {
         let page = store.list(&ListRequest { start, max: 1, ..ListRequest::default() }).await;
         let page = page.expect("a page");
@@ -237,7 +238,8 @@ async fn empty_directory_is_a_marker_in_every_operation() {
 #[tokio::test]
 async fn links_into_the_root_are_followed_by_any_path() {
     let scratch = tempfile::tempdir().expect("a scratch directory");
-    let (real, alias) = (scratch.path().join("disk/real"), scratch.path().join("alias"));
+    let real = scratch.path().join("disk/real");
+    let alias = scratch.path().join("alias");
     fs::create_dir_all(real.join("d")).expect("directories");
     fs::write(real.join("d/x"), "inside").expect("a file");
     fs::write(scratch.path().join("secret"), "outside").expect("a file");

@@ -58,7 +58,8 @@ fn access_list() -> Vec<u8> {
 #[tokio::test]
 async fn overwrite_preserves_permissions() {
     let directory = tempfile::tempdir().expect("a scratch directory");
-    let (root, store) = (directory.path(), open(directory.path()));
+    let root = directory.path();
+    let store = open(directory.path());
     fs::write(root.join("source"), "new").expect("a file");
     let is_root = fs::metadata(root).expect("the directory exists").uid() == 0;
     for method in ["bytes", "bytes with a mode", "copy"] {
@@ -104,7 +105,8 @@ async fn new_file_is_private_while_being_written() {
         .expect("the test owns the file");
     let store = open(&root);
     for (name, mode) in [("secret", None), ("new", Some(0o600))] {
-        let (root, mut attributes) = (root.clone(), Attributes::default());
+        let root = root.clone();
+        let mut attributes = Attributes::default();
         PosixMetadata { permissions: mode, modified: None }.apply_to(&mut attributes);
         let body = stream::iter([Ok(Bytes::from_static(b"ne")), Ok(Bytes::from_static(b"w"))]);
         let body = body.inspect(move |_| {

@@ -63,7 +63,8 @@ async fn read(store: &Arc<dyn UnderStorage>, span: RangeSpec, condition: Conditi
 #[tokio::test]
 async fn rewrite_with_same_mtime_is_a_new_version() {
     let directory = tempfile::tempdir().expect("a scratch directory");
-    let (store, path) = (open(directory.path()), directory.path().join("file"));
+    let store = open(directory.path());
+    let path = directory.path().join("file");
     write(&path, 1);
     let first = version(&store).await;
     assert_eq!(version(&store).await, first);
@@ -81,7 +82,8 @@ async fn rewrite_with_same_mtime_is_a_new_version() {
 #[tokio::test]
 async fn read_survives_chmod() {
     let directory = tempfile::tempdir().expect("a scratch directory");
-    let (store, path) = (open(directory.path()), directory.path().join("file"));
+    let store = open(directory.path());
+    let path = directory.path().join("file");
     write(&path, 1);
     let before = version(&store).await;
     let mut content = read(&store, RangeSpec::All, Condition::None).await;

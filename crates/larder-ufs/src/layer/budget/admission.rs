@@ -334,7 +334,8 @@ impl<L: AdmissionLimits> AdmissionController<L> {
             return;
         }
         state.armed.insert(at);
-        let (this, clock) = (Weak::clone(&self.this), self.clock.clone());
+        let this = Weak::clone(&self.this);
+        let clock = self.clock.clone();
         spawn_service_on(runtime, async move {
             clock.sleep(at.saturating_sub(now)).await;
             let Some(this) = this.upgrade() else { return };
@@ -347,10 +348,8 @@ impl<L: AdmissionLimits> AdmissionController<L> {
     fn rejection(&self, mount: usize, urgency: Urgency) -> Error {
         let mut state = self.state.lock();
         let now = self.clock.elapsed();
-        let (cause, waiting) = (
-            state.limits.blocking_reason(mount, urgency, now),
-            state.queue.waiting(mount, urgency),
-        );
+        let cause = state.limits.blocking_reason(mount, urgency, now);
+        let waiting = state.queue.waiting(mount, urgency);
         Error::exhausted(format!(
             "the store's request budget is exhausted: {cause}; {waiting} other requests are \
              waiting"

@@ -70,7 +70,8 @@ mod tests {
     #[test]
     fn jobs_split_the_rate_across_nodes_but_readers_do_not() {
         for (urgency, expected) in [(Urgency::Bulk, 250..255), (Urgency::Foreground, 1000..1015)] {
-            let (mut now, mut passed) = (Duration::ZERO, 0);
+            let mut now = Duration::ZERO;
+            let mut passed = 0;
             let mut allowance = MountRateLimiter::new(
                 TokenBucket::new(rate_limit(100.0, 1.0), now),
                 Arc::new(3.into()),

@@ -112,10 +112,12 @@ impl<S: UnderStorage> Budgeted<S> {
             });
             return body.chain(end).boxed();
         }
-        let (share, priority) = (self.share.clone(), self.priority.clone());
+        let share = self.share.clone();
+        let priority = self.priority.clone();
         let first = (body, Bytes::new(), permit, bytes);
         stream::try_unfold(first, move |(mut body, mut rest, permit, bytes)| {
-            let (share, priority) = (share.clone(), priority.clone());
+            let share = share.clone();
+            let priority = priority.clone();
             async move {
                 let bytes = match bytes {
                     None => share.acquire_bytes(&priority, Arrival::Continuation).await?,

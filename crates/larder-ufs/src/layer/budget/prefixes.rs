@@ -79,7 +79,8 @@ impl ThrottledPrefixes {
 
     /// Records the response to a request for `key`, which is a `throttle` or not.
     pub(super) fn record(&self, key: Access<'_>, throttle: Option<&Error>) {
-        let ((mut table, key), now) = (self.table(key), self.clock.elapsed());
+        let (mut table, key) = self.table(key);
+        let now = self.clock.elapsed();
         let mount_rate = table.count_accepted(throttle.is_none().into(), now);
         if let Some(prefix) = throttle.and_then(|_| table.attribute(key, now)) {
             let rate = AdaptiveRate::new(self.gauge.clone(), now);
@@ -146,7 +147,8 @@ mod tests {
 
     #[test]
     fn throttling_limits_only_its_own_kind_of_request_and_is_forgotten() {
-        let (clock, throttle) = (Clock::manual(UnixMillis(0)), Error::exhausted("SlowDown"));
+        let clock = Clock::manual(UnixMillis(0));
+        let throttle = Error::exhausted("SlowDown");
         let prefixes = ThrottledPrefixes::new(clock.clone(), RateGauge::default());
         (0..12).for_each(|_| prefixes.record(Access::Write("a/x"), Some(&throttle)));
         assert!(prefixes.limiter(Access::Write("a/y")).is_some());

@@ -194,7 +194,8 @@ mod tests {
     ) -> Vec<(u64, u64)> {
         let slow_down = Error::exhausted("slow down");
         let one_second = |second| {
-            let (mut served, mut refused) = (0, 0);
+            let mut served = 0;
+            let mut refused = 0;
             for step in 0..DEMAND {
                 let now = Duration::from_micros((second * DEMAND + step) * 1_000_000 / DEMAND);
                 if rate.readiness(0, Urgency::Bulk, now) == Readiness::Now {
@@ -238,7 +239,8 @@ mod tests {
 
     #[test]
     fn retry_after_is_honoured_and_capped() {
-        let (mut rate, error) = (unlimited(), |wait| Error::exhausted("").with_retry_after(wait));
+        let mut rate = unlimited();
+        let error = |wait| Error::exhausted("").with_retry_after(wait);
         rate.record(Some(&error(3 * SECOND)), 0, SECOND);
         assert_eq!(rate.readiness(0, Urgency::Bulk, 2 * SECOND), Readiness::At(4 * SECOND));
         assert_eq!(rate.readiness(0, Urgency::Bulk, 4 * SECOND), Readiness::Now);

@@ -275,7 +275,8 @@ impl BudgetShare {
     /// Returns a permit for a hedged request, if no request is waiting, the store is not throttling
     /// `key`, and the hedge budget allows it.
     pub(super) fn try_hedge(&self, operation: HedgedOperation, key: Access<'_>) -> Option<Permit> {
-        let (is_throttled, mut latencies) = (self.is_throttled(key), self.budget.latencies.lock());
+        let is_throttled = self.is_throttled(key);
+        let mut latencies = self.budget.latencies.lock();
         let may_hedge = |_: &mut _, _| !is_throttled && latencies[operation as usize].take_hedge();
         let permit =
             self.budget.requests.try_acquire(self.queue.mount, Urgency::Foreground, may_hedge)?;
@@ -286,7 +287,8 @@ impl BudgetShare {
     /// Returns an additional permit for a call that already has one, if no request is waiting, half
     /// of the mount's permits stay free, and the store is not throttling `key`.
     pub(crate) fn try_extra_permit(&self, key: Access<'_>) -> Option<Permit> {
-        let (mount, is_throttled) = (self.queue.mount, self.is_throttled(key));
+        let mount = self.queue.mount;
+        let is_throttled = self.is_throttled(key);
         let is_free = |it: &mut RequestLimits, _| !is_throttled && it.is_half_free_with(1, mount);
         self.budget.requests.try_acquire(mount, Urgency::Bulk, is_free).map(Permit)
     }

@@ -97,7 +97,8 @@ fn credential(output: &[u8]) -> Result<Credential> {
 /// Returns the command's stdout. Oversized output is truncated and then fails to parse.
 async fn output(mut child: Child) -> Result<Vec<u8>> {
     let guard = ProcessGroupGuard::new(child.id());
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let (stdout, stderr) = tokio::try_join!(read_limited(stdout), read_limited(stderr))?;
     let status = child.wait().await?;
     guard.disarm();

@@ -93,7 +93,8 @@ impl Source {
             Self::SingleSignOn(sign_on) => sign_on.load(context).await.map(Some),
             Self::Process(process) => provide(process, context).await,
             Self::Cli(process) => provide(process, context).await.map_err(|error| {
-                let (cause, line) = (error.message(), &process.line);
+                let cause = error.message();
+                let line = &process.line;
                 Error::denied(format!("{cause}; log in by running `{line}` as this user"))
             }),
             Self::Container => provide(&ECSCredentialProvider::new(), context).await,
@@ -103,7 +104,8 @@ impl Source {
         loaded.map_err(|error| {
             let kind =
                 if error.is_transient() { ErrorKind::Unavailable } else { ErrorKind::Denied };
-            let (name, cause) = (self.name(), sanitize(error.message(), 500));
+            let name = self.name();
+            let cause = sanitize(error.message(), 500);
             Error::new(kind, format!("failed to load credentials from {name} ({cause})"))
         })
     }
@@ -149,7 +151,8 @@ async fn read_keys(
     files: &ProfileFiles,
     read: ReadKeys,
 ) -> Result<Option<Credential>> {
-    let (profile, files) = (profile.to_owned(), files.clone());
+    let profile = profile.to_owned();
+    let files = files.clone();
     let keys = unblock(move || read(&profile, &files)).await?;
     Ok(keys.map_err(Error::denied)?.map(|keys| Credential {
         access_key_id: keys.id,
