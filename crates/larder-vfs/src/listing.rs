@@ -224,7 +224,8 @@ impl OpenDirectory {
         while position >= window.end()
             && let Some(token) = window.page.next.clone()
         {
-            let (start, extra) = (window.end(), Arc::clone(&window.extra));
+            let start = window.end();
+            let extra = Arc::clone(&window.extra);
             window = Arc::new(self.fetch(vfs, start, extra, Some(token)).await?);
         }
         if !cached.is_some_and(|cached| Arc::ptr_eq(&cached, &window)) {

@@ -141,7 +141,8 @@ impl Vfs {
 
     /// Ends the lock sessions of a mount that is gone. Blocks for up to two seconds.
     pub fn close_locks(self: &Arc<Self>) {
-        let (vfs, (done, ended)) = (Arc::clone(self), std::sync::mpsc::channel::<()>());
+        let vfs = Arc::clone(self);
+        let (done, ended) = std::sync::mpsc::channel::<()>();
         if self.coordinator.manages_file_locks() {
             TaskKind::Release.spawn_on(&self.context.runtime, async move {
                 vfs.locks.held.close().await;
@@ -189,7 +190,8 @@ impl Vfs {
 
     /// Has the kernel write back the pages of a file that the lock's process has mapped.
     async fn write_back(&self, lock: &Lock) {
-        let (Lock { inode, process, .. }, kernel) = (*lock, Arc::clone(&self.caches.kernel));
+        let Lock { inode, process, .. } = *lock;
+        let kernel = Arc::clone(&self.caches.kernel);
         let is_mapped = move || ProcessTask(process).maps(inode, Mappings::SharedWritable);
         if inspect(self.context.clock(), is_mapped).await.unwrap_or(true) {
             _ = unblock(move || kernel.drop_pages(inode)).await;

@@ -208,7 +208,8 @@ impl Vfs {
         flags: OFlags,
         pin: Option<Pin>,
     ) -> Result<Opened> {
-        let (filesystem, start) = (&self.namespace.filesystem, self.handles.files.changes.count());
+        let filesystem = &self.namespace.filesystem;
+        let start = self.handles.files.changes.count();
         let opening = match (pin, &*self.names.inode(number)?) {
             (Some(Pin::Version(pinned, _)), _) => pinned,
             // A path in /proc leads to a removed file, and so does a lookup that has lost a race.
@@ -228,7 +229,8 @@ impl Vfs {
                 self.admit_reader(opening, inode, (request, flags), start).await?
             }
         };
-        let (path, status) = (opening.stored.handle.path(), opening.stored.handle.status());
+        let path = opening.stored.handle.path();
+        let status = opening.stored.handle.status();
         let is_unread = !self.names.inodes.has_pages(number);
         if is_unread || filesystem.is_writable(&path.mount) {
             self.handles.files.hold_if_small(&opening).await?;
@@ -258,7 +260,8 @@ impl Vfs {
         start: ChangeCount,
     ) -> Result<PendingOpen> {
         let stored = Arc::clone(&opening.stored);
-        let (number, path) = (opening.file.inode, stored.handle.path());
+        let number = opening.file.inode;
+        let path = stored.handle.path();
         let drafts = self.names.drafts.as_ref().filter(|_| self.namespace.is_writable(path));
 
         let medium =

@@ -158,7 +158,8 @@ impl Vfs {
         let Some(path) = self.names.inodes.get(number).and_then(|it| it.file_path()) else {
             return;
         };
-        let (Request { thread, user, .. }, number) = (request, request.id.number());
+        let Request { thread, user, .. } = request;
+        let number = request.id.number();
         let open = StaleOpen { thread, user, flags: flags.bits(), path };
         let slot =
             self.context.journal.put((RecordKind::OpenRetry, number), 0, |out| open.encode(out));
@@ -222,8 +223,8 @@ impl Vfs {
                     .map(|it| self.caches.stat_of(request, number, &it))
                     .map(|it| (it.uid, it.gid, it.permissions))
             };
-            let (least, checked) =
-                (if is_open { Succession::Edited } else { Succession::Replaced }, access()?);
+            let least = if is_open { Succession::Edited } else { Succession::Replaced };
+            let checked = access()?;
             self.versions.follow(number, least).await?;
             self.caches.kernel.expire_attributes(number);
             if request.user != 0 && access()? != checked {
@@ -337,7 +338,8 @@ impl Vfs {
         path: &Path,
         found: &FileStatus,
     ) -> Result<(FileHandle, Option<Bytes>)> {
-        let (filesystem, grant) = (&self.namespace.filesystem, current_grant());
+        let filesystem = &self.namespace.filesystem;
+        let grant = current_grant();
         if found.length > SMALL_FILE_MAX {
             return Ok((filesystem.open(&grant, path).await?, None));
         }

@@ -94,7 +94,8 @@ impl PendingRequests {
                 let subject = Option::<u64>::decode(input)?;
                 Some((subject, if input.is_empty() { None } else { Some(Version::decode(input)?) }))
             })?;
-            let (slot, is_repeat) = (record.slot, subject.is_some());
+            let slot = record.slot;
+            let is_repeat = subject.is_some();
             let request = PendingRequest { slot, subject, moved, is_repeat, is_unclaimed: true };
             self.pending.lock().insert(record.key, request);
         }
@@ -190,7 +191,8 @@ impl PendingRequests {
     }
 
     fn write(&self, id: RequestId, request: &mut PendingRequest) {
-        let (name, counter) = ((RecordKind::Request, id.number()), request.slot.counter());
+        let name = (RecordKind::Request, id.number());
+        let counter = request.slot.counter();
         request.slot = self.journal.put(name, counter, |out| {
             request.subject.encode(out);
             request.moved.iter().for_each(|version| version.encode(out));

@@ -71,7 +71,8 @@ impl Vfs {
             }
             return Ok(ReadSource::Memory(bytes));
         }
-        let (vfs, buffered) = (Arc::clone(self), open.filter(|_| is_buffered));
+        let vfs = Arc::clone(self);
+        let buffered = open.filter(|_| is_buffered);
         Ok(ReadSource::Stored(StoredRead { vfs, request, handle, offset, file, buffered }))
     }
 

@@ -22,7 +22,8 @@ impl Vfs {
         if self.resolver.cached_name_of_detached(inode).is_some() {
             return Err(outdated_name());
         }
-        let (directory, handle) = (self.names.directory(inode)?, request.id.number());
+        let directory = self.names.directory(inode)?;
+        let handle = request.id.number();
         self.listings.insert(handle, OpenDirectory::new(&self.context.journal, handle, directory));
         Ok(handle)
     }
@@ -156,7 +157,8 @@ impl ReaddirPage {
         });
         let extra =
             self.window.extra_from(position.max(DOTS)).map(|(next_position, name, inode)| {
-                let (name, inode) = (name.to_owned(), inode.clone());
+                let name = name.to_owned();
+                let inode = inode.clone();
                 ReaddirEntry { name, next_position, inode, ttl: Duration::ZERO }
             });
         let rest = self.window.entries_from(position.max(DOTS));
@@ -193,7 +195,8 @@ impl ReaddirPage {
             }
             inode => self.vfs.namespace.listed_ttl(inode, self.age),
         };
-        let (name, ttl) = (listed.name.clone(), self.vfs.names.shared_ttl(ttl));
+        let name = listed.name.clone();
+        let ttl = self.vfs.names.shared_ttl(ttl);
         Some(ReaddirEntry { name, next_position, inode, ttl })
     }
 }

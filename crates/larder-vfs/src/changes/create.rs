@@ -225,8 +225,8 @@ impl Vfs {
             if !self.namespace.is_object_store(&file) {
                 return Err(Refusal::NotPermitted.error("only an object store holds special files"));
             }
-            let (mut attributes, owners) =
-                (Attributes::default(), self.names.new_ownership(&directory, kind, mode));
+            let mut attributes = Attributes::default();
+            let owners = self.names.new_ownership(&directory, kind, mode);
             let device = Some(device).filter(|it| *it > 0);
             Ownership { mode: Some(kind.with_mode(mode)), device, ..owners }
                 .apply_to(&mut attributes);

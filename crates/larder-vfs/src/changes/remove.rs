@@ -128,7 +128,8 @@ impl Vfs {
     /// Lets only one node remove or move a stored file, since a DELETE of a missing key succeeds.
     /// Also gives its directory a marker, if that would vanish with the file.
     async fn claim_removal(&self, location: &EntryLocation<'_>) -> Result<Option<MoveGuard>> {
-        let (filesystem, file) = (&self.namespace.filesystem, &location.file);
+        let filesystem = &self.namespace.filesystem;
+        let file = &location.file;
         let is_unsaved = location.drafts.get(file).is_some_and(|it| it.saved_version().is_none());
         if !self.namespace.is_object_store(file) || is_unsaved {
             return Ok(None);

@@ -72,7 +72,8 @@ impl Vfs {
         let grant = self.names.authorize_inode(request, number, Access::WRITE_OK)?;
         self.recall_before_change(request, number).await?;
         let _turn = Box::pin(self.lock_metadata(number, changes)).await?;
-        let (wanted, changes) = (changes, self.changes_to_store(request, number, changes).await?);
+        let wanted = changes;
+        let changes = self.changes_to_store(request, number, changes).await?;
         let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
         let applied = self.locks.serve_change(request, Some(number), apply).await;
         applied.map_err(|error| match changes.length {
@@ -132,7 +133,8 @@ impl Vfs {
             && (uid.or(gid).is_some() || (length.is_some() && request.user != 0));
         let mode =
             if loses_set_id { without_set_id(before.permissions) } else { before.permissions };
-        let (uid, gid) = (uid.unwrap_or(before.uid), gid.unwrap_or(before.gid));
+        let uid = uid.unwrap_or(before.uid);
+        let gid = gid.unwrap_or(before.gid);
         // Without a stored access time, the modification time is shown.
         let accessed = accessed.filter(|it| before.accessed.or(modified) != Some(*it));
         let after = Stat { uid, gid, accessed, permissions: permissions.unwrap_or(mode), ..before };
@@ -170,8 +172,8 @@ impl Vfs {
                 self.names.directories.set_ownership(path, changes.ownership).await
             }
             Inode::File(path, status) if self.names.is_removed(number) => {
-                let (mut status, StoredChanges { permissions, modified, .. }) =
-                    (status.clone(), changes);
+                let mut status = status.clone();
+                let StoredChanges { permissions, modified, .. } = changes;
                 PosixMetadata { permissions, modified }
                     .apply_to(status.attributes.get_or_insert_default());
                 changes.ownership.apply_to(status.attributes.get_or_insert_default());
@@ -303,7 +305,8 @@ impl Vfs {
         if self.coordinator.follows_edits() && self.namespace.is_object_store(path) {
             lineage.apply_to_update(&uri, &mut attributes);
         }
-        let (attributes, source) = (Some(attributes), Some(status));
+        let attributes = Some(attributes);
+        let source = Some(status);
         let request =
             CopyRequest { attributes, source, ..CopyRequest::new(path.clone(), path.clone()) };
         match self.namespace.copy(request).await {

@@ -158,10 +158,13 @@ impl Vfs {
         kind: ChangeKind,
         change: impl Fn(&Draft, SystemTime) -> Result<Option<()>> + Send + Sync + 'static,
     ) -> Result<()> {
-        let (change, cancellation) = (Arc::new(change), current_cancellation());
+        let change = Arc::new(change);
+        let cancellation = current_cancellation();
         loop {
-            let (changed, now) = (Arc::clone(draft), self.context.now());
-            let (change, guard) = (Arc::clone(&change), cancellation.clone());
+            let changed = Arc::clone(draft);
+            let now = self.context.now();
+            let change = Arc::clone(&change);
+            let guard = cancellation.clone();
             if unblock(move || guard.run(|| change(&changed, now))).await??.is_some() {
                 return Ok(());
             }

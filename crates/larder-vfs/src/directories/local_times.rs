@@ -52,7 +52,8 @@ impl LocalTimes {
 
     /// Restores the times of a previous process, and returns the directories that must be saved.
     pub(super) fn restore(&self, records: Vec<Record>) -> Result<Vec<Path>> {
-        let (mut table, mut pending) = (self.0.lock(), Vec::new());
+        let mut table = self.0.lock();
+        let mut pending = Vec::new();
         for record in records {
             let (Some(directory), time): (Option<Path>, _) = record.read()? else { continue };
             let saving = match record.slot.counter() {

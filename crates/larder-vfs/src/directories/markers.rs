@@ -106,9 +106,11 @@ impl Directories {
             return Ok(());
         }
         self.wait_for_queued(directory).await?;
-        let (marker, _lock) = (Self::marker_of(directory)?, self.lock_marker(directory).await);
+        let marker = Self::marker_of(directory)?;
+        let _lock = self.lock_marker(directory).await;
         let _turn = self.exclude_other_nodes(&marker).await?;
-        let (local, time) = (self.local.get(directory), self.time(directory).0);
+        let local = self.local.get(directory);
+        let time = self.time(directory).0;
         let write = async {
             match self.update_marker(&marker, local, change).await {
                 Err(error)
@@ -364,7 +366,8 @@ impl Directories {
         local: Option<LocalTime>,
         change: Ownership,
     ) -> Result<Attributes> {
-        let (grant, stat) = (current_grant(), StatRequest::with_user_metadata(directory.clone()));
+        let grant = current_grant();
+        let stat = StatRequest::with_user_metadata(directory.clone());
         let mut found = self.filesystem.stat(&grant, stat.clone()).await?;
         // The copy replaces the owners too, and no precondition covers those.
         if found.age > MARKER_AGE_MAX {

@@ -143,7 +143,8 @@ impl Directories {
     /// Returns the last known time of `directory`, and for how long it is valid. If that is zero,
     /// it needs [`Self::refresh`].
     pub(crate) fn time(&self, directory: &Path) -> (SystemTime, Duration) {
-        let (local, cached) = (self.local.get(directory), self.cached(directory));
+        let local = self.local.get(directory);
+        let cached = self.cached(directory);
         if let Some(local) = local.filter(|it| it.saving != Saving::Impossible) {
             return (local.time, if cached.is_checked { TTL_MIN } else { Duration::ZERO });
         }
@@ -257,7 +258,8 @@ impl Directories {
         }
         let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
         let source = self.time_source(directory);
-        let (clock, cached) = (self.filesystem.clock(), self.update(directory, |it| it));
+        let clock = self.filesystem.clock();
+        let cached = self.update(directory, |it| it);
         let expiry = |ttl: Duration| clock.elapsed() + ttl.max(TTL_MIN);
         if source == TimeSource::Listings && !cached.is_wanted {
             return self.put(directory, CachedTime { expires: expiry(ttl), ..cached });
@@ -310,7 +312,8 @@ impl Directories {
         if self.filesystem.kind(&directory.mount) == StoreKind::Directory {
             return self.fetch_native(directory).await.ok();
         }
-        let (uses_marker, mut marked) = (source == TimeSource::Markers, CachedTime::default());
+        let uses_marker = source == TimeSource::Markers;
+        let mut marked = CachedTime::default();
         if uses_marker && (!was_unmarked || directory.key.is_root()) {
             marked = self.read_marker(directory).await.ok()?;
         }
@@ -359,13 +362,15 @@ impl Directories {
     }
 
     async fn native_status(&self, directory: &Path) -> Result<FileStatus> {
-        let (grant, stat) = (Grant::internal(), EntryOperation::StatDirectory);
+        let grant = Grant::internal();
+        let stat = EntryOperation::StatDirectory;
         let mut found = self.filesystem.writer().by_name(&grant, directory.clone(), stat).await?;
         Ok(found.pop().ok_or_else(|| Error::not_found("the directory is gone"))?.status)
     }
 
     async fn read_marker(&self, directory: &Path) -> Result<CachedTime> {
-        let (marker, known) = (Self::marker_of(directory)?, self.cached(directory));
+        let marker = Self::marker_of(directory)?;
+        let known = self.cached(directory);
         // Few roots have one, and looking again is worth a request only if there are other users.
         let is_absent = known.is_checked && known.ownership.is_some_and(|it| it.is_empty());
         if directory.key.is_root() && is_absent && !self.is_guarded(directory) {
@@ -394,8 +399,8 @@ impl Directories {
 
     /// Caches a marker that was just written.
     pub(super) fn set_stored(&self, directory: &Path, marker: &Attributes) {
-        let (expires, marked) =
-            (self.filesystem.clock().elapsed() + TTL_MIN, self.parse_marker(directory, marker));
+        let expires = self.filesystem.clock().elapsed() + TTL_MIN;
+        let marked = self.parse_marker(directory, marker);
         let time = marked.time.or(self.cached(directory).time);
         self.put(directory, CachedTime { time, expires, ..marked });
     }

@@ -78,7 +78,8 @@ impl Handles {
             Inode::Draft(draft) => draft.stat().length,
             _ => 0,
         };
-        let (at, mut byte) = (length.checked_sub(1)?, [0]);
+        let at = length.checked_sub(1)?;
+        let mut byte = [0];
         let read = match self.source(handle).ok()?.0 {
             DataSource::Staged(staged) => staged.read(&mut byte, at),
             DataSource::Stored(it) if PeerDraftId::of(it.handle.status()).is_some() => return None,

@@ -126,8 +126,10 @@ impl IoModes {
         backings: Vec<Record>,
     ) -> Vec<Arc<BackingFile>> {
         let restore = |Record { key, slot }| {
-            let (id, kernel) = (u32::try_from(key).ok()?, Arc::clone(&self.kernel));
-            let (on_disk, (file, taken, hold, has_refused)) = (slot.counter(), Default::default());
+            let id = u32::try_from(key).ok()?;
+            let kernel = Arc::clone(&self.kernel);
+            let on_disk = slot.counter();
+            let (file, taken, hold, has_refused) = Default::default();
             let backing =
                 BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold, has_refused };
             Some((id, Arc::new(backing)))
@@ -167,7 +169,8 @@ impl IoModes {
     /// Registers an open of `draft` and returns its backing id, if the kernel is reading its staged
     /// file directly. That file may be one of those that were just `restored`.
     pub(crate) fn join(&self, draft: &Draft, restored: &[Arc<BackingFile>]) -> Option<u32> {
-        let (on_disk, mut open) = (draft.backing_number()?, self.open.lock());
+        let on_disk = draft.backing_number()?;
+        let mut open = self.open.lock();
         let current = open.modes.get(&draft.number).and_then(|it| it.backing.clone());
         let backing = current.iter().chain(restored).find(|it| it.on_disk == on_disk)?;
         open.acquire(draft.number, || Some(Arc::clone(backing))).map(|it| it.id)
@@ -194,8 +197,10 @@ impl IoModes {
         if let Some(last) = self.journal.last_backing_id() {
             last.store(id.into(), Ordering::Relaxed);
         }
-        let (kernel, (taken, has_refused)) = (Arc::clone(&self.kernel), Default::default());
-        let (file, hold) = (Some(local.file), Mutex::new(Some(local.hold)));
+        let kernel = Arc::clone(&self.kernel);
+        let (taken, has_refused) = Default::default();
+        let file = Some(local.file);
+        let hold = Mutex::new(Some(local.hold));
         Some(Arc::new(BackingFile {
             id,
             kernel,

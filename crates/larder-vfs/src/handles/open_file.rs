@@ -68,7 +68,8 @@ impl OpenFile {
         (user, thread): (u32, u32),
     ) -> Self {
         let (slot, restored, draft, copy, held, is_edited, faults) = Default::default();
-        let (number, stored) = (number.into(), Mutex::new(stored));
+        let number = number.into();
+        let stored = Mutex::new(stored);
         Self {
             slot,
             number,

@@ -152,10 +152,13 @@ impl PendingOpen {
         medium: Option<ReadMedium>,
         accepts: impl Fn(&File) -> bool,
     ) -> bool {
-        let (filesystem, modes) = (self.files.filesystem(), &self.files.io_modes);
-        let (handle, inode) = (&self.stored.handle, self.file.inode);
+        let filesystem = self.files.filesystem();
+        let modes = &self.files.io_modes;
+        let handle = &self.stored.handle;
+        let inode = self.file.inode;
         let medium = medium.filter(|it| io_modes::pays_off(handle.status().length, *it));
-        let (mut local, mut is_wanted) = (None, medium.is_some());
+        let mut local = None;
+        let mut is_wanted = medium.is_some();
         if let Some(medium) = medium.filter(|_| modes.is_undecided(inode)) {
             let accepts = |file: &File| {
                 is_wanted = accepts(file);
@@ -176,7 +179,8 @@ impl PendingOpen {
     /// Journals the file as the handle `number`, and returns its backing id, if any. Call this just
     /// before the open is answered.
     pub(crate) fn confirm(mut self, number: u64) -> Option<u32> {
-        let (files, file) = (&self.files, &self.file);
+        let files = &self.files;
+        let file = &self.file;
         // A retried open was begun by its lookup.
         let before = file.number.swap(number, Ordering::Relaxed);
         if before != number {

@@ -68,7 +68,8 @@ impl PendingChanges {
     /// Waits until no change to the file `path` itself is pending.
     pub(crate) async fn settled(&self, path: &Path) -> ChangeCount {
         loop {
-            let (finished, count) = (self.has_finished.notified(), self.count());
+            let finished = self.has_finished.notified();
+            let count = self.count();
             if !self.state.lock().paths.contains(path) {
                 return count;
             }
@@ -141,7 +142,8 @@ mod tests {
     fn open_learns_of_a_change_that_began_and_finished_during_it() {
         let pending = PendingChanges::default();
         let path = |text: &str| -> Path { text.parse().expect("valid path") };
-        let (file, other) = (path("/lake/d/f"), path("/lake/g"));
+        let file = path("/lake/d/f");
+        let other = path("/lake/g");
         let start = pending.count();
         drop(pending.begin(path("/lake/d/")));
         assert!(pending.may_have_changed(&file, start));

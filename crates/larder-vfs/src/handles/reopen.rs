@@ -25,7 +25,8 @@ use crate::{
 impl OpenFiles {
     /// Restores the open files, and returns all backing files.
     pub(crate) fn restore(&self, records: &mut Records) -> Result<Vec<Arc<BackingFile>>> {
-        let (mut copies, mut opens) = (HashMap::new(), Vec::new());
+        let mut copies = HashMap::new();
+        let mut opens = Vec::new();
         for found in records.take(RecordKind::OpenFile) {
             let record: FileRecord = found.read()?;
             let copy = match record.copy.as_ref().zip(self.staging.as_ref()) {
@@ -38,7 +39,8 @@ impl OpenFiles {
                 None => None,
             };
             opens.push((record.inode, record.backing));
-            let (numbers, user) = ((found.key, record.inode), record.user);
+            let numbers = (found.key, record.inode);
+            let user = record.user;
             let mut file = OpenFile::new(None, numbers, (user, 0));
             file.restored = Some(Box::new(record));
             (file.copy, file.slot) = (copy.into(), found.slot.into());
@@ -59,7 +61,8 @@ impl OpenFiles {
         if let Some(stored) = file.stored().filter(is_same) {
             return Ok(stored);
         }
-        let (_entered, caller) = (self.runtime.enter(), self.callers.of(file.user));
+        let _entered = self.runtime.enter();
+        let caller = self.callers.of(file.user);
         let handle = self.filesystem().reopen(&caller, path, status.clone()).map_err(|error| {
             Error::unavailable(format!("cannot open {path} again")).with_source(error)
         })?;

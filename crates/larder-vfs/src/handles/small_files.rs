@@ -90,7 +90,8 @@ fn is_small(length: u64) -> bool {
 impl OpenFiles {
     /// Reads a file into memory, if it is small.
     pub(crate) async fn hold_if_small(&self, opening: &PendingOpen) -> Result<()> {
-        let (file, length) = (&opening.file, opening.stored.handle.status().length);
+        let file = &opening.file;
+        let length = opening.stored.handle.status().length;
         if !is_small(length) || file.held.get().is_some() || file.copy().is_some() {
             return Ok(());
         }
@@ -99,8 +100,10 @@ impl OpenFiles {
             self.set_held(file, bytes, true);
             return Ok(());
         }
-        let (filesystem, stored) = (Arc::clone(self.filesystem()), Arc::clone(&opening.stored));
-        let (permits, mut bytes) = (Arc::clone(&stored.read_permits), vec![0; length as usize]);
+        let filesystem = Arc::clone(self.filesystem());
+        let stored = Arc::clone(&opening.stored);
+        let permits = Arc::clone(&stored.read_permits);
+        let mut bytes = vec![0; length as usize];
         // Cached data is served even while all permits wait for the store.
         if permits.available_permits() == 0
             && let Poll::Ready(Some(_)) =

@@ -103,8 +103,11 @@ impl AttributeDefaults {
             Inode::File(_, status) => (InodeKind::File, 1, self.stat(status, posix)),
             Inode::Draft(draft) => (InodeKind::File, 1, draft.stat()),
         };
-        let (StatFields { length, permissions, modified }, uid, gid) = (stat, self.uid, self.gid);
-        let (changed, ttl) = (modified, attribute_ttl(inode));
+        let StatFields { length, permissions, modified } = stat;
+        let uid = self.uid;
+        let gid = self.gid;
+        let changed = modified;
+        let ttl = attribute_ttl(inode);
         Stat {
             inode: number,
             kind,

@@ -73,7 +73,8 @@ impl NameLeases {
         if began < quiet_until.unwrap_or_default().max(self.all_quiet_until) {
             return false;
         }
-        let (state, applied) = (LeaseState::Valid(name), term.start + REPLY_MARGIN);
+        let state = LeaseState::Valid(name);
+        let applied = term.start + REPLY_MARGIN;
         let expiry = (term.end + REPLY_MARGIN).max(self.remove(inode).unwrap_or_default());
         self.by_name.get(&name).copied().inspect(|other| _ = self.revoke_inode(*other));
         self.by_name.insert(name, inode);
@@ -92,7 +93,9 @@ impl NameLeases {
 
     /// Assumes that the kernel has cached a name of `inode` until `end`.
     pub(super) fn inherit(&mut self, inode: u64, end: Duration) {
-        let (state, applied, expiry) = (LeaseState::Inherited, Duration::ZERO, end + REPLY_MARGIN);
+        let state = LeaseState::Inherited;
+        let applied = Duration::ZERO;
+        let expiry = end + REPLY_MARGIN;
         self.by_inode.insert(inode, Lease { state, applied, expiry, informed: Vec::new() });
     }
 
@@ -133,7 +136,8 @@ impl NameLeases {
     /// Records a change of `path`, and returns the inodes that lose their lease. A file that has
     /// the name of a directory above `path` is hidden by it.
     pub(super) fn revoke(&mut self, path: &Path, now: Duration) -> Vec<u64> {
-        let (key, mut revoked) = (path.key.as_str(), Vec::new());
+        let key = path.key.as_str();
+        let mut revoked = Vec::new();
         for end in key.match_indices('/').map(|(slash, _)| slash).chain([key.len()]) {
             let name = self.hash(path, &key[..end]);
             self.quiet_until.insert(name % CHANGE_SLOTS, now + QUIET_TIME);

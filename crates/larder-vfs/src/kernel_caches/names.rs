@@ -46,7 +46,8 @@ impl KernelCaches {
         let Some(path) = inode.file_path().filter(|it| self.namespace.may_change(it)) else {
             return self.lease_directory(inode, entry);
         };
-        let (number, now) = (entry.stat.inode, self.context.elapsed());
+        let number = entry.stat.inode;
+        let now = self.context.elapsed();
         // A path walk does not ask for the attributes of a link. An open file can't be pruned.
         let is_eligible = !entry.ttl.is_zero()
             && matches!(inode, Inode::File(_, status) if !status.is_link())
@@ -104,7 +105,8 @@ impl KernelCaches {
 
     /// Revokes the lease of `path`, or all leases if that is a root.
     pub(crate) fn revoke_lease(&self, path: &Path) {
-        let (mut leases, now) = (self.name_leases.lock(), self.context.elapsed());
+        let mut leases = self.name_leases.lock();
+        let now = self.context.elapsed();
         let revoked =
             if path.key.is_root() { leases.revoke_all(now) } else { leases.revoke(path, now) };
         let before = leases.unconfirmed.len();

@@ -29,8 +29,9 @@ impl KernelCaches {
         if self.truncating.borrow().iter().all(|it| it.request != request.id) {
             return;
         }
-        let (all, clock, thread) =
-            (self.truncating.clone(), self.context.clock().clone(), request.task());
+        let all = self.truncating.clone();
+        let clock = self.context.clock().clone();
+        let thread = request.task();
         TaskKind::Request.spawn_on(&self.context.runtime, async move {
             let before = thread.cpu_time();
             for _ in 0..POLLS_MAX {
@@ -53,8 +54,8 @@ impl KernelCaches {
         read: Range<u64>,
         reply: impl FnOnce() + Send + 'static,
     ) {
-        let (inode, mut all) =
-            (self.handles.inode_of(handle).unwrap_or(0), self.truncating.subscribe());
+        let inode = self.handles.inode_of(handle).unwrap_or(0);
+        let mut all = self.truncating.subscribe();
         let is_cut =
             move |it: &Truncation| it.inode == inode && it.length.max(read.start) == read.end;
         if !all.borrow().iter().any(is_cut) {

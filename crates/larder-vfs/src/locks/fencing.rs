@@ -61,7 +61,8 @@ impl FileLocks {
         inode: Option<u64>,
         work: Pin<&mut impl Future<Output = Result<T>>>,
     ) -> Result<T> {
-        let (sessions, mut fence) = (self.sessions_of(request, inode), None);
+        let sessions = self.sessions_of(request, inode);
+        let mut fence = None;
         let _call =
             (!sessions.is_empty()).then(|| FencedCall::new(&self.fenced_calls, request.task()));
         for session in &sessions {

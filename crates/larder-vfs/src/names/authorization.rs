@@ -71,8 +71,9 @@ impl Names {
     }
 
     pub(crate) async fn authorize_lookup(&self, name: &EntryName) -> Result<LookupGrant> {
-        let (filesystem, grant, path) =
-            (self.filesystem(), current_grant(), self.entry_path(name, "")?);
+        let filesystem = self.filesystem();
+        let grant = current_grant();
+        let path = self.entry_path(name, "")?;
         if self.parent_path(name)?.is_some() {
             return filesystem.visibility().authorize_lookup(&grant, &path).await;
         }
@@ -85,7 +86,8 @@ impl Names {
     pub(crate) async fn authorize_listing(&self, directory: &Path) -> Result<Grant> {
         let filesystem = self.filesystem();
         let grant = filesystem.authorize(&current_grant(), &access_request(LIST, directory))?;
-        let (mount, prefix) = (&directory.mount, directory.key.as_str());
+        let mount = &directory.mount;
+        let prefix = directory.key.as_str();
         if self.is_restricted(&grant) {
             let delegated = filesystem.delegated();
             Box::pin(delegated.authorize_listing_at_store(&grant, mount, prefix, Some("/")))
@@ -102,7 +104,8 @@ impl Names {
         name: &str,
         is_directory: bool,
     ) -> bool {
-        let (filesystem, caller) = (self.filesystem(), current_grant());
+        let filesystem = self.filesystem();
+        let caller = current_grant();
         let Some(identity) = filesystem.identity(&caller) else { return true };
         let Some(directory) = directory else {
             return filesystem
@@ -147,7 +150,8 @@ impl Names {
         let mut grant = current_grant();
         let is_directory = matches!(moved, Inode::Directory(_));
         let suffix = if is_directory { "/" } else { "" };
-        let (from, to) = (self.entry_path(old, suffix)?, self.entry_path(new, suffix)?);
+        let from = self.entry_path(old, suffix)?;
+        let to = self.entry_path(new, suffix)?;
         for (action, path) in [(GET, &from), (DELETE, &from), (PUT, &to)] {
             self.extend(&mut grant, action, path)?;
             if is_directory {

@@ -56,7 +56,8 @@ impl Names {
             return Ownership::default();
         }
         let creator = Some(current_caller()).filter(|_| self.kernel_checks_modes());
-        let (parent, mut gid) = (self.directories.ownership(directory), creator.map(|it| it.group));
+        let parent = self.directories.ownership(directory);
+        let mut gid = creator.map(|it| it.group);
         if parent.mode.is_some_and(|it| it & u32::from(SET_GROUP) != 0) {
             gid = parent.gid;
             mode |= if kind == InodeKind::Directory { SET_GROUP } else { 0 };

@@ -20,7 +20,8 @@ impl Names {
 
     /// Writes the placeholder for a new draft. If that fails, the draft is discarded.
     pub(crate) async fn reserve_name(&self, draft: &Draft) -> Result<()> {
-        let (path, grant) = (draft.path(), current_grant());
+        let path = draft.path();
+        let grant = current_grant();
         // A resent request recognizes the placeholder that the previous process wrote for it.
         if let Some(earlier) = self.context.requests.repeated(current_request()) {
             self.remove_placeholder(&path, earlier).await;

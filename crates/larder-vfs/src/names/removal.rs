@@ -51,8 +51,8 @@ impl Names {
     }
 
     async fn remove_if(&self, path: &Path, only_if: RemovalCondition) -> Result<()> {
-        let (is_repeat, removal) =
-            (self.context.begin_change(), Removal { only_if, is_bulk: false });
+        let is_repeat = self.context.begin_change();
+        let removal = Removal { only_if, is_bulk: false };
         let writer = self.namespace.filesystem.writer();
         match writer.remove(&current_grant(), path.clone(), removal).await {
             Err(error) if is_repeat && error.kind() == ErrorKind::NotFound => Ok(()),

@@ -127,7 +127,8 @@ impl Renames {
         rename: &mut DirectoryRename,
         replaced: HashMap<Key, Receipt>,
     ) -> Result<HashMap<Key, Receipt>> {
-        let (staging, grant) = (&self.names.drafts_of(&rename.from)?.staging, &current_grant());
+        let staging = &self.names.drafts_of(&rename.from)?.staging;
+        let grant = &current_grant();
         let from = &rename.from.clone();
         let check =
             |files: Vec<Path>| async move { self.locks.check_not_locked(from, &files).await };

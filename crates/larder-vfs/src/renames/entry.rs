@@ -61,7 +61,8 @@ impl Renames {
         mut only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<()> {
-        let (from, to) = (self.names.locate(old)?, self.names.locate(new)?);
+        let from = self.names.locate(old)?;
+        let to = self.names.locate(new)?;
         let _links = self.handles.open_links.lock_for_rename(&from.file).await;
         if let Some((number, inode)) = self.names.repeated_subject() {
             let is_done = match &*inode {
@@ -98,7 +99,8 @@ impl Renames {
         only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<()> {
-        let (from, to) = (self.names.locate(old)?, self.names.locate(new)?);
+        let from = self.names.locate(old)?;
+        let to = self.names.locate(new)?;
         if from.file.mount != to.file.mount {
             return Err(self.between_mounts(&from.file, &to.file)?);
         }
@@ -239,7 +241,8 @@ impl Renames {
     /// removes the source, which would remove the copy too if both mounts show one location.
     fn between_mounts(&self, from: &Path, to: &Path) -> Result<Error> {
         let filesystem = &self.namespace.filesystem;
-        let (one, other) = (filesystem.mount(&from.mount)?, filesystem.mount(&to.mount)?);
+        let one = filesystem.mount(&from.mount)?;
+        let other = filesystem.mount(&to.mount)?;
         let [source, target] =
             [one.store_uri(&from.key), other.store_uri(&to.key)].map(|it| it + "/");
         Ok(match one.endpoint == other.endpoint && target.starts_with(&source) {

@@ -58,7 +58,8 @@ impl Renames {
         let own = status.attributes.as_deref().cloned();
         let request = CopyRequest { only_if, ..self.copy_request(from, to, (&status, own)).await };
         let Receipt { source, copy, .. } = self.replacing(to, self.namespace.copy(request)).await?;
-        let (moved, copied) = (Some(source.version.clone()), copy.version.clone());
+        let moved = Some(source.version.clone());
+        let copied = copy.version.clone();
         self.context.requests.record_moved(current_request(), moved.clone());
         self.names.record_copy(number, &status.version, &copy.version);
         // If the copy's length differs, so does its content. Keep the old version in this inode, so

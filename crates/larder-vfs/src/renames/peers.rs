@@ -138,9 +138,11 @@ impl Renames {
     }
 
     async fn switch_draft(self: &Arc<Self>, draft: &Arc<Draft>, step: &Rename) -> Option<()> {
-        let (drafts, _hold) = (self.names.drafts.as_ref()?, self.versions.hold_or_release(draft)?);
+        let drafts = self.names.drafts.as_ref()?;
+        let _hold = self.versions.hold_or_release(draft)?;
         let lock = self.context.clock().timeout(CALL_WAIT_MAX, draft.operation_lock.lock()).await?;
-        let (path, own) = (draft.path(), draft.stored_status());
+        let path = draft.path();
+        let own = draft.stored_status();
         let copy = self.copy_of(draft.number, step).await.map(|(_, receipt)| receipt.copy);
         // Only a reader's backing file becomes a draft without ending the lease of its name.
         let is_reader = draft.backing_number().is_some() && !draft.is_active();
@@ -159,7 +161,8 @@ impl Renames {
     async fn copy_of(&self, number: u64, step: &Rename) -> Option<(Key, Receipt)> {
         let (path, source) =
             self.names.version_of(number).filter(|(path, _)| is_at_or_below(path, &step.from))?;
-        let (filesystem, source) = (&self.namespace.filesystem, source?);
+        let filesystem = &self.namespace.filesystem;
+        let source = source?;
         let request = StatRequest::with_attributes(names(step).new_path(&path).ok()?);
         let copy = filesystem.stat(&Caller::larder(), request).await.ok()?.status;
         let is_copy = has_same_content(filesystem.kind(&path.mount), &source, &copy)

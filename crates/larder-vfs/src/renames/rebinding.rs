@@ -40,7 +40,8 @@ impl Renames {
                 }
                 // Uploaded after the directory was copied, so copy the new version too.
                 (earlier, Some(own)) => {
-                    let (staging, grant) = (&drafts.staging, &current_grant());
+                    let staging = &drafts.staging;
+                    let grant = &current_grant();
                     let copy = staging.copy_one(grant, (journal, rename), (&path, own), earlier);
                     copy.await?.map(|receipt| receipt.copy)
                 }
@@ -61,7 +62,8 @@ impl Renames {
     ) -> Result<()> {
         let drafts = self.names.drafts_of(&rename.from)?;
         let _calls = self.names.rename_locks.exclude(rename, Intent::Read).await;
-        let (below, mut locks) = (self.hold_drafts_below(&rename.from)?, Vec::new());
+        let below = self.hold_drafts_below(&rename.from)?;
+        let mut locks = Vec::new();
         for draft in &below {
             rename.new_path(&draft.path())?;
             locks.push(draft.operation_lock.lock().await);

@@ -27,7 +27,8 @@ impl Renames {
         (number, inode): (u64, &Inode),
         (old, new): (&EntryName, &EntryName),
     ) -> Result<bool> {
-        let (from, to) = (self.names.locate(old)?.file, self.names.locate(new)?.file);
+        let from = self.names.locate(old)?.file;
+        let to = self.names.locate(new)?.file;
         let is_rebound = match inode {
             Inode::File(path, _) => *path == to,
             Inode::Draft(draft) => draft.path() == to,
@@ -76,7 +77,8 @@ impl Renames {
         old: &EntryName,
         (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
     ) -> Result<bool> {
-        let (from, to) = (from.as_directory()?, to.as_directory()?);
+        let from = from.as_directory()?;
+        let to = to.as_directory()?;
         let rename = DirectoryRename { from, to, is_copied: false, location: None };
         let DirectoryRename { from, to, .. } = &rename;
         if self.namespace.is_object_store(from) {
@@ -125,7 +127,8 @@ impl Renames {
             Inode::Draft(draft) => Some(draft.stat().modified),
             _ => modified(&source),
         };
-        let (staging, grant) = (&self.names.drafts_of(&to)?.staging, &current_grant());
+        let staging = &self.names.drafts_of(&to)?.staging;
+        let grant = &current_grant();
         let is_copy = [modified(&source), batched].contains(&modified(&copy))
             && staging.are_equal(grant, (&from, &source), (&to, &copy)).await?;
         Ok(is_copy.then_some(copy.version))
@@ -144,7 +147,8 @@ impl Renames {
                 self.switch_to_copies((journal, rename), &copied).await
             };
             if let Err(error) = switched.await {
-                let (from, to) = (&rename.from, &rename.to);
+                let from = &rename.from;
+                let to = &rename.to;
                 tracing::warn!(%from, %to, %error, "failed to move the open files of a directory");
             }
         }

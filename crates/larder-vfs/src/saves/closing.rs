@@ -47,7 +47,8 @@ impl SavePipeline {
         let handle = self.handles.drafts.get(handle).ok().filter(|it| it.access == OpenMode::Write);
         let Some(handle) = handle else { return Ok(()) };
         let close = Box::pin(self.close_descriptor(&handle, request));
-        let (draft, close) = (&handle.draft, pin!(with_grant(handle.grant.clone(), close)));
+        let draft = &handle.draft;
+        let close = pin!(with_grant(handle.grant.clone(), close));
         let closed = self.locks.serve_change(request, Some(draft.number), close).await;
         if closed.is_err() && !self.locks.sessions_of(request, Some(draft.number)).is_empty() {
             self.versions.forfeit(draft);
@@ -60,7 +61,8 @@ impl SavePipeline {
         handle: &Arc<DraftHandle>,
         request: Request,
     ) -> Result<()> {
-        let (draft, closer) = (&handle.draft, request.task());
+        let draft = &handle.draft;
+        let closer = request.task();
         if handle.backing.is_some() {
             self.release_if_unmapped(draft).await;
         }
@@ -193,7 +195,8 @@ impl DraftHandle {
     /// last one: a shell closes duplicated descriptors, a child closes inherited ones while its
     /// parent writes, and a parent closes the one it opened for its child. Blocks.
     fn is_held(&self, closer: ProcessTask, device: &str) -> io::Result<bool> {
-        let (path, inode) = (self.draft.path(), self.draft.number);
+        let path = self.draft.path();
+        let inode = self.draft.number;
         let name = path.key.as_str().rsplit('/').next().unwrap_or_default();
         let by_opener = self.opener.has_descriptor(name, inode, device);
         if matches!(by_opener, Ok(true)) || !self.draft.is_rewrite() {

@@ -34,7 +34,9 @@ impl SavePipeline {
         let earlier = self.handles.drafts.find(is_earlier);
         handle.linger(&self.context.journal);
         earlier.iter().for_each(|it| self.close_handle(it.number));
-        let (this, number, inode) = (Arc::downgrade(self), handle.number, handle.draft.number);
+        let this = Arc::downgrade(self);
+        let number = handle.number;
+        let inode = handle.draft.number;
         let is_needed = move |this: Arc<Self>| async move {
             this.handles.drafts.get(number).is_ok()
                 && this.versions.may_be_mapped(inode, Mappings::SharedWritable).await

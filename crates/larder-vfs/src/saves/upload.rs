@@ -28,13 +28,16 @@ const HIDES_FILE: &str = "a file has replaced the directory of an upload, which 
 impl SavePipeline {
     /// Uploads a draft's unsaved changes.
     pub(super) async fn upload(&self, draft: &Arc<Draft>, trigger: SaveTrigger) -> Result<()> {
-        let (path, began) = (draft.path(), self.context.now());
+        let path = draft.path();
+        let began = self.context.now();
         let _guard = match draft.is_active() {
             true => Some(self.handles.files.preserve_for_readers(path.clone()).await),
             false => None,
         };
-        let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());
-        let (modified, was_exclusive) = (draft.stat().modified, draft.claim.is_exclusive());
+        let before = draft.stored();
+        let is_copy = draft.has_only_metadata_changes();
+        let modified = draft.stat().modified;
+        let was_exclusive = draft.claim.is_exclusive();
         let has_permit = draft.has_fresh_permit();
         let saved = match self.check_not_hidden(draft, trigger).await {
             Ok(()) => draft.save(&current_grant(), trigger).await,
@@ -144,7 +147,8 @@ impl SavePipeline {
     /// Fails if another node has replaced a directory above `file` with a file, during the upload
     /// that `began` at that time. The directory then hides that file.
     async fn check_hides_nothing(&self, file: &Path, began: SystemTime) -> Result<()> {
-        let (filesystem, directories) = (&self.namespace.filesystem, &self.names.directories);
+        let filesystem = &self.namespace.filesystem;
+        let directories = &self.names.directories;
         let above = successors(parent_directory(file), parent_directory);
         for directory in above.filter(|it| directories.may_be_removed(it)).collect::<Vec<_>>() {
             let Some((parent, name)) = split_path(&directory) else { break };

@@ -98,7 +98,8 @@ impl Namespace {
         if !self.shows_posix(directory) || self.is_object_store(directory) {
             return Ok(Vec::new());
         }
-        let (writer, grant) = (self.filesystem.writer(), current_grant());
+        let writer = self.filesystem.writer();
+        let grant = current_grant();
         let links = writer.by_name(&grant, directory.clone(), EntryOperation::ListLinks).await;
         let named =
             unless_transient(links)?.into_iter().map(|SymlinkEntry { key, status, .. }| {
@@ -117,7 +118,8 @@ impl Namespace {
         if !self.shows_links(directory) || !self.is_object_store(directory) {
             return page;
         }
-        let (filesystem, larder) = (&self.filesystem, &Caller::larder());
+        let filesystem = &self.filesystem;
+        let larder = &Caller::larder();
         let detection =
             stream::iter(&mut page.entries).for_each_concurrent(CONCURRENCY, |entry| async move {
                 if let Node::File(status) = &mut entry.node
@@ -145,7 +147,8 @@ impl Namespace {
         }
         let mut start = ListStart::Beginning;
         loop {
-            let (prefix, skip) = (directory.key.to_string(), Arc::new(|_: &str| false));
+            let prefix = directory.key.to_string();
+            let skip = Arc::new(|_: &str| false);
             let request = TreeRequest { prefix, start, symlinks: Symlinks::Keep, skip };
             let page = filesystem.list_tree(&Caller::larder(), &directory.mount, request).await?;
             if !page.omitted.is_empty() || page.entries.iter().any(|(_, it)| it.is_link()) {

@@ -128,9 +128,11 @@ impl MetadataPrefetcher {
         let start = ListStart::After(format!("{}{name}", directory.key));
         let request =
             ListRequest { max: PREFETCH_FILES, ..ListRequest::for_directory(directory, start) };
-        let (this, directory) = (Arc::clone(self), directory.clone());
+        let this = Arc::clone(self);
+        let directory = directory.clone();
         permit.spawn(&tokio::runtime::Handle::current(), async move {
-            let (filesystem, larder) = (&this.filesystem, Caller::larder());
+            let filesystem = &this.filesystem;
+            let larder = Caller::larder();
             // If this fails, each file's metadata is simply fetched on demand.
             let listed = filesystem.list(&larder, request).await;
             let last = listed.as_ref().ok().and_then(|reply| reply.page.last());
@@ -147,7 +149,8 @@ impl MetadataPrefetcher {
             });
             let stats: Vec<_> = stats.collect();
             stream::iter(stats).buffer_unordered(CONCURRENCY).for_each(|_| async {}).await;
-            let (this, mount) = (&this, &directory.mount);
+            let this = &this;
+            let mount = &directory.mount;
             let times = stream::iter(reply.page.prefixes.clone()).for_each_concurrent(
                 CONCURRENCY,
                 |prefix| async move {

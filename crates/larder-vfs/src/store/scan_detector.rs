@@ -82,8 +82,8 @@ mod tests {
 
     #[test]
     fn only_sequential_scans_trigger_prefetch() {
-        let (detector, directory) =
-            (ScanDetector::default(), "/lake/d/".parse().expect("valid path"));
+        let detector = ScanDetector::default();
+        let directory = "/lake/d/".parse().expect("valid path");
         let steps = |names: &str| -> Vec<bool> {
             names.chars().map(|name| detector.record_miss(&directory, &name.to_string())).collect()
         };

@@ -33,8 +33,8 @@ impl Namespace {
             return Ok(());
         }
         let tags = status.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
-        let (filesystem, lookups) =
-            (&self.filesystem, Lookups { tags, acl: true, is_edit: true, is_bulk: false });
+        let filesystem = &self.filesystem;
+        let lookups = Lookups { tags, acl: true, is_edit: true, is_bulk: false };
         let found = filesystem
             .look_up_attributes(&current_grant(), path.clone(), Some(status), lookups)
             .await?;

@@ -49,7 +49,8 @@ impl WriteProbe {
         if self.known.is_probed(&file.mount) {
             return Ok(());
         }
-        let (this, probed) = (Arc::clone(self), file.clone());
+        let this = Arc::clone(self);
+        let probed = file.clone();
         let probe = TaskKind::Probe.spawn(async move { this.probe_upload(&probed).await });
         let response =
             self.filesystem.clock().timeout(PROBE_TIMEOUT, probe).await.and_then(Result::ok);
@@ -76,7 +77,8 @@ impl WriteProbe {
             self.forward(file, Method::POST, vec![("uploads".into(), String::new())]).await?;
         let status = reply.status;
         if let Some(upload) = parse_upload_id(reply).await {
-            let (this, file) = (Arc::clone(self), file.clone());
+            let this = Arc::clone(self);
+            let file = file.clone();
             // Abort in the background, because some stores take seconds.
             TaskKind::Probe.spawn(async move {
                 let query = vec![("uploadId".into(), upload)];

@@ -91,7 +91,8 @@ impl Versions {
     ) -> Result<()> {
         let this = Arc::clone(self);
         let handle = self.namespace.filesystem.reopen(&Caller::larder(), path, found.clone())?;
-        let (base, stat) = (base.cloned(), self.names.defaults.stat(found, UsePosixMetadata::Yes));
+        let base = base.cloned();
+        let stat = self.names.defaults.stat(found, UsePosixMetadata::Yes);
         let rebase = TaskKind::Notification.spawn_on(&self.context.runtime, async move {
             let version = handle.status().version.clone();
             this.caches.count_move(number);
@@ -116,8 +117,8 @@ impl Versions {
         (path, base): (&Path, &FileStatus),
         found: &FileStatus,
     ) -> Result<Option<DraftHold>> {
-        let (old, start) =
-            (Inode::File(path.clone(), base.clone()), self.handles.files.changes.count());
+        let old = Inode::File(path.clone(), base.clone());
+        let start = self.handles.files.changes.count();
         let next = Inode::File(path.clone(), found.clone());
         let rebind = || self.names.inodes.rebind_if(number, next, |it| it.is_same(&old));
         self.caches.count_move(number);

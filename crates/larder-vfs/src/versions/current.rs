@@ -182,7 +182,8 @@ impl Versions {
     /// Displaces the drafts in `directory` that other writers have replaced or removed.
     pub(crate) async fn displace_replaced_in(&self, directory: &Path) {
         let Some(drafts) = &self.names.drafts else { return };
-        let (below, start) = (drafts.below(directory), directory.key.as_str().len());
+        let below = drafts.below(directory);
+        let start = directory.key.as_str().len();
         let files = below.iter().filter(|(path, _)| !path.key.as_str()[start..].contains('/'));
         join_all(files.map(|(path, _)| self.current_draft(drafts, path))).await;
     }

@@ -27,7 +27,8 @@ impl Versions {
         status: FileStatus,
         start: ChangeCount,
     ) -> Result<DraftHold> {
-        let (path, files) = (handle.path().clone(), &self.handles.files);
+        let path = handle.path().clone();
+        let files = &self.handles.files;
         let drafts = self.names.drafts_of(&path)?;
         let changed = || Error::stale(format!("{path} has just changed"));
         let inode = self.names.inodes.reference(&Inode::File(path.clone(), status.clone()));
@@ -44,8 +45,8 @@ impl Versions {
             taken = Box::pin(self.take_over(inode.number, &handle)).await?;
         }
         let on_disk = taken.as_ref().map(|it| it.on_disk);
-        let (stat, file) =
-            (self.names.defaults.stat(&status, UsePosixMetadata::Yes), files.stored_file(handle));
+        let stat = self.names.defaults.stat(&status, UsePosixMetadata::Yes);
+        let file = files.stored_file(handle);
         let insert = || {
             let mut draft = Draft::from_stored(&drafts.staging, inode.number, file, status, stat);
             if let Some(TakenFile { staged, .. }) = taken.take() {

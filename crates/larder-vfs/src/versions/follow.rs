@@ -187,8 +187,9 @@ impl Versions {
 
     /// Gives up the data of `draft` for the stored file, if that is at least as close as `least`.
     pub(crate) async fn revert(&self, draft: &Draft, least: Succession) -> Result<()> {
-        let (filesystem, path, larder) =
-            (&self.namespace.filesystem, draft.path(), &Caller::larder());
+        let filesystem = &self.namespace.filesystem;
+        let path = draft.path();
+        let larder = &Caller::larder();
         let request = StatRequest::with_user_metadata(path.clone());
         let Some(found) = optional(filesystem.stat(larder, request).await)? else { return Ok(()) };
         let succession = draft.saved_version().map(|it| self.succession(&path, &it, &found.status));

@@ -26,7 +26,8 @@ impl Versions {
         let Some(hold) = draft.backing_number().and_then(|_| self.hold(draft)) else {
             return;
         };
-        let (this, inode) = (Arc::downgrade(self), draft.number);
+        let this = Arc::downgrade(self);
+        let inode = draft.number;
         // An open handle can still be mapped.
         let is_needed = move |this: Arc<Self>| async move {
             this.handles.files.io_modes.backing(inode).is_some()

@@ -88,20 +88,22 @@ impl Versions {
     }
 
     async fn take_from_cache(&self, number: u64, handle: &FileHandle) -> Option<TakenFile> {
-        let (filesystem, modes) = (&self.namespace.filesystem, &self.handles.files.io_modes);
+        let filesystem = &self.namespace.filesystem;
+        let modes = &self.handles.files.io_modes;
         let file = match modes.backing(number).and_then(|it| it.file.clone()) {
             Some(file) => file,
             None => filesystem.unverified_local_file(handle).await?,
         };
         let staging = Arc::clone(&self.names.drafts.as_ref()?.staging);
-        let (owner, on_disk) =
-            (BackingOwner::new(&staging, &handle.path().mount), file.metadata().ok()?.ino());
+        let owner = BackingOwner::new(&staging, &handle.path().mount);
+        let on_disk = file.metadata().ok()?.ino();
         let is_exclusive = || owner.owns(&file) && modes.is_exclusive(number, on_disk);
         let linked = is_exclusive().then(|| Arc::clone(&file))?;
         let staged = unblock(move || staging.link(&linked)).await.ok()?.ok()?;
         for pause in (0..CHECKS_MAX).map(Duration::from_millis) {
             modes.backing(number).inspect(|it| it.unpin());
-            let (cache, cached) = (Arc::clone(filesystem), Arc::clone(&file));
+            let cache = Arc::clone(filesystem);
+            let cached = Arc::clone(&file);
             if unblock(move || cache.give_up_local_file(&cached)).await.ok()?.ok()? {
                 return is_exclusive().then_some(TakenFile { staged, on_disk });
             }

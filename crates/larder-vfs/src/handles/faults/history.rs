@@ -118,7 +118,8 @@ mod tests {
 
     /// Reads a run page by page. Returns the number of fetches, and the bytes that they cover.
     fn run(history: &mut FaultHistory, start: u64, length: u64) -> (u32, u64) {
-        let (mut fetches, mut fetched_to) = (0, start);
+        let mut fetches = 0;
+        let mut fetched_to = start;
         for at in (start..start + length).step_by(PAGE as usize) {
             let ahead = history.record_page_read(ByteRange::new(at, at + PAGE), RUN_LENGTH_MAX);
             if at >= fetched_to {

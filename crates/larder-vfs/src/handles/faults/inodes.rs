@@ -76,7 +76,8 @@ mod tests {
     #[test]
     fn the_cache_is_dropped_once_after_a_loader_that_reopens_the_file() {
         for rows_per_open in [1, 12] {
-            let (inodes, mut now) = (DeclinedInodes::default(), Duration::ZERO);
+            let inodes = DeclinedInodes::default();
+            let mut now = Duration::ZERO;
             inodes.record(8, DECLINED_MAX - 1, now);
             for _ in 0..100 {
                 now += Duration::from_secs(1);

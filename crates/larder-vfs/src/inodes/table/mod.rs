@@ -177,7 +177,8 @@ impl InodeTable {
             if was_draft && matches!(inode, Inode::File(..)) {
                 retired.push((number, inode.clone()));
             }
-            let (lookups, inode) = (slot.counter(), Arc::new(inode));
+            let lookups = slot.counter();
+            let inode = Arc::new(inode);
             let entry =
                 InodeEntry { slot, lookups, is_exposed: true, state, ..InodeEntry::new(inode, 0) };
             self.shard(number).insert(number, entry);
@@ -414,7 +415,8 @@ impl InodeTable {
         // Update the entry's metadata, because the same data may have been rewritten with a later
         // time or other attributes. The exception is metadata from a listing: it has no attributes,
         // so it must not replace the entry's attributes or the modification time stored in them.
-        let (before, now) = (entry.inode.mutable_metadata(), inode.mutable_metadata());
+        let before = entry.inode.mutable_metadata();
+        let now = inode.mutable_metadata();
         let has_mtime = |attributes: &Option<Box<Attributes>>| {
             attributes
                 .as_deref()
@@ -520,7 +522,8 @@ mod tests {
     #[test]
     fn number_can_be_rebound_to_another_version() {
         let table = InodeTable::with_limit(u64::MAX);
-        let (one, other) = (file(1, 1), file(2, 7));
+        let one = file(1, 1);
+        let other = file(2, 7);
         let number = table.remember(&one);
         table.rebind(number, other.clone());
         assert!(table.get(number).expect("known").is_same(&other));
@@ -539,7 +542,8 @@ mod tests {
     #[test]
     fn each_version_has_a_stable_inode_number() {
         let table = InodeTable::with_limit(u64::MAX);
-        let (old, new) = (table.remember(&file(1, 1)), table.remember(&file(1, 2)));
+        let old = table.remember(&file(1, 1));
+        let new = table.remember(&file(1, 2));
         assert_ne!(old, new);
         table.forget(old, 1);
         assert!(table.get(old).is_none());

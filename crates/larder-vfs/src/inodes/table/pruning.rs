@@ -38,8 +38,10 @@ impl InodeTable {
             cursor.allowance = left;
             return None;
         }
-        let (now, age_min) = (self.insertions.load(Ordering::Relaxed), self.count_max / 16 * 15);
-        let (mut numbers, mut examined) = (Vec::new(), 0);
+        let now = self.insertions.load(Ordering::Relaxed);
+        let age_min = self.count_max / 16 * 15;
+        let mut numbers = Vec::new();
+        let mut examined = 0;
         for _ in 0..SHARDS {
             let shard = self.shards[cursor.shard].lock();
             let old =
