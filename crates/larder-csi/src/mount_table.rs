@@ -128,9 +128,11 @@ pub fn detach_key_mounts(mountpoint: &Path, spared: &[PathBuf]) {
 pub(crate) fn detach_sub_paths(target: &Path) -> Result<(), Status> {
     // POD/volumes/PLUGIN/NAME/mount
     let target = resolve(target);
-    let (name, pod) = (target.parent().and_then(Path::file_name), target.ancestors().nth(4));
+    let name = target.parent().and_then(Path::file_name);
+    let pod = target.ancestors().nth(4);
     let Some((name, pod)) = name.zip(pod) else { return Ok(()) };
-    let (binds, table) = (pod.join("volume-subpaths").join(name), mount_table()?);
+    let binds = pod.join("volume-subpaths").join(name);
+    let table = mount_table()?;
     let mut lines = table.iter().filter(|it| it.is_larder() && it.point.starts_with(&binds));
     lines.try_for_each(|line| detach_all_at(&line.point))
 }

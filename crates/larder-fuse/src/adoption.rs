@@ -77,13 +77,14 @@ impl MountRecord {
 
     /// Checks that mounting with `options` would give the same mount, apart from `ro` or `rw`.
     pub(crate) fn check_options(&self, options: MountOptions) -> Result<()> {
-        let (before, now) =
-            (MountOptions { is_writable: options.is_writable, ..self.options }, options);
+        let before = MountOptions { is_writable: options.is_writable, ..self.options };
+        let now = options;
         if before.owner != now.owner {
             return Err(Error::unsupported(format!("it belongs to user {}", before.owner)));
         }
         if before != now {
-            let (before, now) = (before.to_text(), now.to_text());
+            let before = before.to_text();
+            let now = now.to_text();
             return Err(Error::unsupported(format!("its options changed from {before} to {now}")));
         }
         Ok(())

@@ -44,7 +44,8 @@ impl FuseServer {
 
     fn read_stored(&self, request: Request, read: StoredRead, length: usize, reply: ReplyData) {
         let permits = Arc::clone(read.permits());
-        let (buffers, cached) = (Arc::clone(&self.buffers), read.clone());
+        let buffers = Arc::clone(&self.buffers);
+        let cached = read.clone();
         let resident = async move {
             let mut buffer = buffers.take(length);
             let length = cached.read_cached(buffer.as_mut_slice()).await?;
@@ -112,7 +113,8 @@ impl FuseServer {
         if let Some(written) = written {
             return reply(self.executor.finish(WRITE, written));
         }
-        let (vfs, data) = (Arc::clone(&self.vfs), Arc::from(data));
+        let vfs = Arc::clone(&self.vfs);
+        let data = Arc::from(data);
         let work = async move { vfs.write(request, args, data).await };
         self.executor.run_mutation(WRITE.by(request), work, reply);
     }

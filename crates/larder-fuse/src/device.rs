@@ -113,7 +113,9 @@ impl AsFd for Device {
 
 fn mount_directly(point: &Path, options: MountOptions, view: &View) -> io::Result<OwnedFd> {
     let device = File::options().read(true).write(true).open("/dev/fuse")?;
-    let (fd, user, group) = (device.as_raw_fd(), getuid().as_raw(), getgid().as_raw());
+    let fd = device.as_raw_fd();
+    let user = getuid().as_raw();
+    let group = getgid().as_raw();
     let driver = options.for_driver();
     let data = format!("fd={fd},rootmode=40000,user_id={user},group_id={group},{driver}");
     let mut flags = MountFlags::NOSUID | MountFlags::NODEV;

@@ -144,7 +144,8 @@ impl Executor {
         work: impl Future<Output = Result<T>> + Send + 'static,
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
-        let (request, mut call) = (call.request, self.start(call));
+        let request = call.request;
+        let mut call = self.start(call);
         let work = self.with_timeout(request, self.timeout.min(limit), work);
         match self.poll_once(&mut call, work) {
             FirstPoll::Done(result) => self.deliver(call, result, reply),
@@ -180,7 +181,8 @@ impl Executor {
         work: impl Future<Output = Result<T>> + Send + 'static,
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
-        let (request, mut call) = (call.request, self.start(call));
+        let request = call.request;
+        let mut call = self.start(call);
         let cancellation = Cancellation::default();
         let work = Box::pin(with_cancellation(cancellation.clone(), work));
         let vfs = Arc::clone(&self.vfs);
@@ -192,7 +194,8 @@ impl Executor {
             FirstPoll::Done(result) => return self.deliver(call, result, reply),
             FirstPoll::Pending(work) => work,
         };
-        let (executor, in_progress) = (Arc::clone(self), self.mutations.lock().enter());
+        let executor = Arc::clone(self);
+        let in_progress = self.mutations.lock().enter();
         TaskKind::Request.spawn_on(&self.runtime, async move {
             let _in_progress = in_progress;
             let clock = executor.filesystem.clock();
@@ -232,7 +235,8 @@ impl Executor {
     ) {
         let executor = Arc::clone(self);
         let mut call = Box::pin(async move {
-            let (clock, waits) = (executor.filesystem.clock(), blocking == Blocking::Wait);
+            let clock = executor.filesystem.clock();
+            let waits = blocking == Blocking::Wait;
             let result = tokio::select! {
                 biased;
                 result = work => result,
@@ -275,7 +279,8 @@ impl Executor {
         >,
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
-        let (request, mut call) = (call.request, self.start(call));
+        let request = call.request;
+        let mut call = self.start(call);
         let ReadPaths { resident, full: work } = paths;
         if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
             let work = self.with_timeout(request, self.timeout, work);

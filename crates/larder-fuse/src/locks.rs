@@ -19,7 +19,9 @@ pub(crate) type LockArgs = (INodeNo, FileHandle, LockOwner, [u64; 2], i32, u32);
 
 impl FuseServer {
     pub(crate) fn test_lock(&self, req: &Request, args: LockArgs, reply: ReplyLock) {
-        let (vfs, request, lock) = (Arc::clone(&self.vfs), request(req), lock_of(req, args));
+        let vfs = Arc::clone(&self.vfs);
+        let request = request(req);
+        let lock = lock_of(req, args);
         let work = async move { vfs.lock(request, lock, Blocking::Test).await };
         let call = FuseOperation("getlk").by(request);
         self.executor.run_lock(call, Blocking::Test, work, |result| match result {
@@ -33,7 +35,9 @@ impl FuseServer {
     }
 
     pub(crate) fn set_lock(&self, req: &Request, args: LockArgs, waits: bool, reply: ReplyEmpty) {
-        let (vfs, request, lock) = (Arc::clone(&self.vfs), request(req), lock_of(req, args));
+        let vfs = Arc::clone(&self.vfs);
+        let request = request(req);
+        let lock = lock_of(req, args);
         let call = FuseOperation("setlk").by(request);
         if args.4 == libc::F_UNLCK {
             let work = async move { vfs.unlock(request, lock).await };

@@ -127,7 +127,8 @@ impl FuseFrontEnd {
         kept: MountDescriptors,
     ) -> Result<Self> {
         let builder = ServerBuilder { settings, filesystem, runtime };
-        let (device, journal) = (Arc::new(Device(kept.device)), File::from(kept.journal));
+        let device = Arc::new(Device(kept.device));
+        let journal = File::from(kept.journal);
         // Once the connection has ended, another mount may have the same device number.
         let number = MountJournal::device_of(&journal).filter(|_| device.is_connected());
         let find = |mountpoint: PathBuf| {
@@ -245,7 +246,8 @@ impl FuseFrontEnd {
         {
             tracing::warn!("{warning}");
         }
-        let (state, journal) = (MountState::Mounted, journal.clone());
+        let state = MountState::Mounted;
+        let journal = journal.clone();
         Ok(Self { mountpoint, line, device, server, session, record, journal, state })
     }
 
@@ -328,7 +330,8 @@ impl FuseFrontEnd {
 
     /// Returns a handle that tells whether programs still reach the mount.
     pub fn watch(&self) -> MountWatch {
-        let (mountpoint, number) = (self.mountpoint.clone(), self.line.device.clone());
+        let mountpoint = self.mountpoint.clone();
+        let number = self.line.device.clone();
         let channel = Arc::downgrade(&self.server.channel);
         MountWatch { mountpoint, number, device: Arc::downgrade(&self.device), channel }
     }

@@ -92,7 +92,8 @@ pub fn parse_mount_table(text: &[u8]) -> Vec<MountLine> {
     let parse_line = |line: &[u8]| {
         let mut fields = line.split(|&byte| byte == b' ');
         let mut number = || std::str::from_utf8(fields.next()?).ok()?.parse().ok();
-        let (id, parent) = (number()?, number()?);
+        let id = number()?;
+        let parent = number()?;
         let device = fields.next()?;
         let root = fields.next()?;
         let is_deleted = root.ends_with(b"//deleted");
@@ -107,7 +108,8 @@ pub fn parse_mount_table(text: &[u8]) -> Vec<MountLine> {
         let is_writable = options.starts_with(b"rw") && fields.next()?.starts_with(b"rw");
         let is_noexec = options.split(|&byte| byte == b',').any(|it| it == b"noexec");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        let (device, kind) = (text(device), text(kind));
+        let device = text(device);
+        let kind = text(kind);
         Some(MountLine {
             id,
             parent,

@@ -196,7 +196,8 @@ fn explain(directory: &Path, error: io::Error) -> Error {
 
 /// Unmounts a dead Larder mount. Returns an error for any other mount.
 fn remove_dead(point: &Path, line: &MountLine) -> Result<()> {
-    let (shown, kind) = (point.display(), &line.kind);
+    let shown = point.display();
+    let kind = &line.kind;
     match probe(point) {
         MountProbe::Alive => Err(Error::already_exists(format!(
             "{shown} is already a mount point ({kind}); unmount it with `umount {shown}` or \

@@ -57,7 +57,8 @@ fn open_flags(opened: &Opened) -> FopenFlags {
 }
 
 pub(crate) fn reply_opened(reply: ReplyOpen, opened: &Opened) {
-    let (handle, flags) = (FileHandle(opened.handle), open_flags(opened));
+    let handle = FileHandle(opened.handle);
+    let flags = open_flags(opened);
     let Some(id) = opened.backing else { return reply.opened(handle, flags) };
     #[expect(unsafe_code, reason = "the FUSE library has no safe way to use a known id")]
     // SAFETY: the id is registered with this mount until the handle is released.
@@ -68,8 +69,9 @@ pub(crate) fn reply_opened(reply: ReplyOpen, opened: &Opened) {
 }
 
 pub(crate) fn reply_created(reply: ReplyCreate, entry: &Entry, opened: &Opened) {
-    let (attr, handle, flags) =
-        (file_attr(&entry.stat), FileHandle(opened.handle), open_flags(opened));
+    let attr = file_attr(&entry.stat);
+    let handle = FileHandle(opened.handle);
+    let flags = open_flags(opened);
     let Some(id) = opened.backing else {
         return reply.created(&entry.ttl, &attr, Generation(0), handle, flags);
     };
@@ -139,7 +141,9 @@ pub(crate) fn reply_statfs(reply: ReplyStatfs, space: Option<StatVfs>) {
         return reply.statfs(0, 0, 0, 0, 0, BLOCK_SIZE, names, BLOCK_SIZE);
     };
     let unit = u32::try_from(space.f_frsize).unwrap_or(BLOCK_SIZE);
-    let (blocks, free, available) = (space.f_blocks, space.f_bfree, space.f_bavail);
+    let blocks = space.f_blocks;
+    let free = space.f_bfree;
+    let available = space.f_bavail;
     reply.statfs(blocks, free, available, space.f_files, space.f_ffree, unit, names, unit);
 }
 

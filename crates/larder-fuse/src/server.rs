@@ -38,7 +38,8 @@ impl Filesystem for FuseServer {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
         let may_wait = vfs.is_retrying(request) || vfs.awaits_rename(&name);
         let limit = if may_wait { Duration::MAX } else { METADATA_TIMEOUT };
         let work = async move { vfs.lookup(request, &name).await };
@@ -60,7 +61,8 @@ impl Filesystem for FuseServer {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let ((vfs, request), executor) = (self.begin(req), Arc::clone(&self.executor));
+        let (vfs, request) = self.begin(req);
+        let executor = Arc::clone(&self.executor);
         let flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let work = async move { vfs.open(request, ino.0, flags).await };
         let call = FuseOperation("open").by(request);
@@ -84,7 +86,8 @@ impl Filesystem for FuseServer {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let (length, is_buffered) = (size as usize, is_buffered(flags, lock_owner));
+        let length = size as usize;
+        let is_buffered = is_buffered(flags, lock_owner);
         self.read_data(request(req), ReadArgs { handle: fh.0, offset, length, is_buffered }, reply);
     }
 
@@ -286,7 +289,8 @@ impl Filesystem for FuseServer {
         let modified = mtime.map(|it| time_or(it, self.vfs.now()));
         // rsync sends "now" with every modification time, and that is not worth storing.
         let accessed = atime.map(|it| time_or(it, modified.unwrap_or(self.vfs.now())));
-        let (permissions, handle) = (mode.map(permissions), fh.map(|it| it.0));
+        let permissions = mode.map(permissions);
+        let handle = fh.map(|it| it.0);
         let wanted = AttributeChanges { length, handle, permissions, uid, gid, modified, accessed };
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.set_attributes(request, ino.0, wanted).await };
@@ -303,8 +307,10 @@ impl Filesystem for FuseServer {
         rdev: u32,
         reply: ReplyEntry,
     ) {
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
-        let (kind, mode) = (InodeKind::of_node(mode), permissions(mode & !umask));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
+        let kind = InodeKind::of_node(mode);
+        let mode = permissions(mode & !umask);
         let work = async move {
             match kind {
                 InodeKind::File => vfs.make_file(request, &name, mode).await,
@@ -323,20 +329,23 @@ impl Filesystem for FuseServer {
         umask: u32,
         reply: ReplyEntry,
     ) {
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
         let work =
             async move { vfs.make_directory(request, &name, permissions(mode & !umask)).await };
         self.executor.run_mutation(FuseOperation("mkdir").by(request), work, reply_entry(reply));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
         let work = async move { vfs.unlink(request, &name).await };
         self.executor.run_mutation(FuseOperation("unlink").by(request), work, reply_empty(reply));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
         let work = async move { vfs.remove_directory(request, &name).await };
         self.executor.run_mutation(FuseOperation("rmdir").by(request), work, reply_empty(reply));
     }
@@ -350,13 +359,15 @@ impl Filesystem for FuseServer {
         reply: ReplyEntry,
     ) {
         let target = target.into();
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
         let work = async move { vfs.symlink(request, &name, target).await };
         self.executor.run_mutation(FuseOperation("symlink").by(request), work, reply_entry(reply));
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
         let work = async move { vfs.link(request, ino.0, &name).await };
         self.executor.run_mutation(FuseOperation("link").by(request), work, reply_entry(reply));
     }
@@ -374,7 +385,8 @@ impl Filesystem for FuseServer {
         if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        let (old, new) = (entry(parent, name), entry(newparent, newname));
+        let old = entry(parent, name);
+        let new = entry(newparent, newname);
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.rename(request, (&old, &new), flags.is_empty()).await };
         let call = FuseOperation("rename").by(request);
@@ -409,11 +421,13 @@ impl Filesystem for FuseServer {
         flags: i32,
         reply: ReplyCreate,
     ) {
-        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
-        let (mode, flags) =
-            (permissions(mode & !umask), OFlags::from_bits_retain(flags.cast_unsigned()));
+        let (vfs, request) = self.begin(req);
+        let name = entry(parent, name);
+        let mode = permissions(mode & !umask);
+        let flags = OFlags::from_bits_retain(flags.cast_unsigned());
         let work = async move { vfs.create(request, &name, mode, flags).await };
-        let (call, vfs) = (FuseOperation("create").by(request), Arc::clone(&self.vfs));
+        let call = FuseOperation("create").by(request);
+        let vfs = Arc::clone(&self.vfs);
         self.executor.run(call, Duration::MAX, work, move |result| {
             match result {
                 Ok((entry, opened)) => reply_created(reply, &entry, &opened),

@@ -64,7 +64,8 @@ impl IdleSession {
         init: &[u8],
     ) -> io::Result<Self> {
         let mut config = Config::default();
-        let (threads, prefault) = (settings.threads.get().into(), Arc::clone(&server.prefault));
+        let threads = settings.threads.get().into();
+        let prefault = Arc::clone(&server.prefault);
         config.n_threads = Some(threads);
         let acl = if settings.allow_other { SessionACL::All } else { SessionACL::Owner };
         let (kernel, library) = UnixDatagram::pair()?;
@@ -79,7 +80,8 @@ impl IdleSession {
     /// Starts to take requests from `device`.
     pub(crate) fn run(self, device: &Device) -> io::Result<RunningSession> {
         let session = self.session;
-        let (descriptor, channel) = (session.as_fd().as_raw_fd(), session.notifier());
+        let descriptor = session.as_fd().as_raw_fd();
+        let channel = session.notifier();
         let (ending, ended) = mpsc::channel();
         thread::Builder::new().name("larder-fuse".into()).spawn(move || {
             // A drain ends the threads by giving them a descriptor that they cannot read.

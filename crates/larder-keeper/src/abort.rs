@@ -26,7 +26,8 @@ const EXITING: u64 = 4;
 pub(crate) fn is_peer_exiting(socket: impl AsFd) -> bool {
     let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut length = libc::socklen_t::try_from(size_of_val(&peer)).unwrap_or(0);
-    let (socket, value) = (socket.as_fd().as_raw_fd(), (&raw mut peer).cast());
+    let socket = socket.as_fd().as_raw_fd();
+    let value = (&raw mut peer).cast();
     // SAFETY: the pointer and the length describe `peer`.
     #[expect(unsafe_code, reason = "rustix cannot represent the PID 0 of an invisible process")]
     let _ = unsafe {

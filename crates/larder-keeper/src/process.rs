@@ -95,7 +95,8 @@ fn failure(state: &Path, error: &io::Error) -> Error {
 fn lock(directory: &SocketDirectory, role: Role) -> io::Result<(File, Holdings)> {
     let mut options = OpenOptions::new();
     let mut lock = options.write(true).create(true).mode(0o600).open(directory.path(LOCK))?;
-    let (clock, mut inherited) = (Clock::system(), Holdings::default());
+    let clock = Clock::system();
+    let mut inherited = Holdings::default();
     while lock.try_lock().is_err() {
         if clock.elapsed() > REPLY_WAIT_MAX {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -145,7 +146,8 @@ impl Keeper {
         }
         let directory = SocketDirectory::open(state)?;
         let (lock, holdings) = lock(&directory, role)?;
-        let (listener, clock) = (directory.listen()?, Clock::system());
+        let listener = directory.listen()?;
+        let clock = Clock::system();
         let mut keeper = Self {
             state: state.to_owned(),
             socket_inode: fs::metadata(directory.path(SOCKET))?.ino(),
@@ -227,7 +229,8 @@ impl Keeper {
             && !self.is_finished()
             && !self.has_yielded
         {
-            let (pid, is_transient) = (std::process::id(), self.role == Role::Transient);
+            let pid = std::process::id();
+            let is_transient = self.role == Role::Transient;
             if connection.send(Message::Holding { pid, is_transient }, &self.holdings).is_ok() {
                 self.clients.push(Client { connection, is_serving: false });
             }

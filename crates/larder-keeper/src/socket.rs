@@ -98,7 +98,8 @@ impl SocketDirectory {
 
     /// Creates the listening socket in place of any other. The caller must hold the keeper's lock.
     pub(crate) fn listen(&self) -> io::Result<OwnedFd> {
-        let (path, listener) = (self.path(SOCKET), socket(SocketFlags::NONBLOCK)?);
+        let path = self.path(SOCKET);
+        let listener = socket(SocketFlags::NONBLOCK)?;
         let _ = fs::remove_file(&path);
         net::bind(&listener, &SocketAddrUnix::new(&path)?)?;
         // Nobody can connect before `listen`.

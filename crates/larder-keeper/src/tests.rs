@@ -63,7 +63,8 @@ fn start(state: &Path, role: Role) -> Running<()> {
 
 /// Starts a plugin. The channel tells whether it is the keeper, after each change.
 fn start_plugin(state: &Path) -> (Running<PluginEnding>, mpsc::Receiver<bool>) {
-    let ((sender, changes), path) = (mpsc::channel(), state.to_owned());
+    let (sender, changes) = mpsc::channel();
+    let path = state.to_owned();
     let set_active = move |is_active| {
         let _ = sender.send(is_active);
         Ok(())
@@ -82,7 +83,8 @@ fn holdings(keep_for: Duration) -> (Holdings, PipeReader) {
 
 /// Plays a server that gives the keeper a pipe, and dies.
 fn serve_and_die(state: &Path, keep_for: Duration) -> PipeReader {
-    let ((holdings, reader), server) = (holdings(keep_for), greeted(state));
+    let (holdings, reader) = holdings(keep_for);
+    let server = greeted(state);
     server.request(Message::Hold { is_serving: true }, &holdings).unwrap();
     reader
 }
@@ -154,7 +156,8 @@ fn the_next_server_takes_back_what_the_last_one_handed_over() {
 fn the_deadline_runs_only_while_no_server_is_serving() {
     let state = tempdir().unwrap();
     let keeper = start(state.path(), Role::Separate);
-    let ((own, mut reader), server) = (holdings(Duration::ZERO), greeted(state.path()));
+    let (own, mut reader) = holdings(Duration::ZERO);
+    let server = greeted(state.path());
     server.request(Message::Hold { is_serving: true }, &own).unwrap();
     drop(own);
     assert_keeper_holds(state.path(), &mut reader);
@@ -167,8 +170,8 @@ fn the_deadline_runs_only_while_no_server_is_serving() {
 fn a_server_that_is_only_starting_does_not_suspend_the_deadline() {
     let state = tempdir().unwrap();
     let keeper = start(state.path(), Role::Separate);
-    let ((own, reader), (link, _)) =
-        (holdings(Duration::ZERO), KeeperLink::open(state.path()).unwrap());
+    let (own, reader) = holdings(Duration::ZERO);
+    let (link, _) = KeeperLink::open(state.path()).unwrap();
     link.retain(&own);
     drop(own);
     assert_closes(reader);
@@ -179,7 +182,8 @@ fn a_server_that_is_only_starting_does_not_suspend_the_deadline() {
 fn an_orphaned_keeper_lets_go_when_the_mount_ends() {
     let state = tempdir().unwrap();
     let keeper = start(state.path(), Role::Separate);
-    let ((mut own, reader), (kernel, device)) = (holdings(HOUR), pipe().unwrap());
+    let (mut own, reader) = holdings(HOUR);
+    let (kernel, device) = pipe().unwrap();
     own.add("fuse-device", device).unwrap();
     greeted(state.path()).request(Message::Hold { is_serving: true }, &own).unwrap();
     drop((own, kernel));
@@ -191,7 +195,8 @@ fn an_orphaned_keeper_lets_go_when_the_mount_ends() {
 fn a_server_gives_its_holdings_to_the_keeper_that_replaces_a_dead_one() {
     let state = tempdir().unwrap();
     let first = start(state.path(), Role::Separate);
-    let ((link, _), (own, mut reader)) = (KeeperLink::open(state.path()).unwrap(), holdings(HOUR));
+    let (link, _) = KeeperLink::open(state.path()).unwrap();
+    let (own, mut reader) = holdings(HOUR);
     link.hold(own);
     first.stop().unwrap();
     let second = start(state.path(), Role::Separate);
@@ -261,7 +266,8 @@ fn a_client_that_sends_garbage_is_disconnected_and_changes_nothing() {
 #[test]
 fn the_socket_is_private_and_the_keeper_ends_without_it() {
     let state = tempdir().unwrap();
-    let (keeper, socket) = (Keeper::start(state.path(), Role::Separate), state.path().join(SOCKET));
+    let keeper = Keeper::start(state.path(), Role::Separate);
+    let socket = state.path().join(SOCKET);
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     fs::remove_file(socket).unwrap();
     let error = keeper.unwrap().run(&AtomicBool::new(false)).unwrap_err();

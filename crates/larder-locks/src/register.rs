@@ -367,7 +367,8 @@ impl Membership {
         if footprint.is_some() && footprint != self.view.lock().register.footprint_of(self.own) {
             self.environment.clock.sleep(FOOTPRINT_TTL).await;
         }
-        let (mut view, now) = (self.view.lock(), self.now());
+        let mut view = self.view.lock();
+        let now = self.now();
         match (view.standing, register.sessions.iter().find(|it| it.member == self.own)) {
             (Standing::Ended, _) | (Standing::Joining, None) => {}
             (Standing::Joined, None) if register.lists(PLACEHOLDER) && view.lease.is_valid() => {}
@@ -393,7 +394,8 @@ impl Membership {
     }
 
     fn next_register(&self, suspects: &[Member]) -> Option<Register> {
-        let (view, nonce) = (self.view.lock(), self.environment.random.next());
+        let view = self.view.lock();
+        let nonce = self.environment.random.next();
         let mut sessions = view.register.sessions.clone();
         let mut notices = view.register.notices.clone();
         if view.standing == Standing::Ended && view.register.lists(self.own) {

@@ -216,7 +216,8 @@ impl LockTable {
             lock.is_monopoly |= !lock.span.is_flock && locks.iter().any(|it| it.is_monopoly);
             cut(locks, &lock);
             locks.retain(|it| {
-                let (start, end) = (it.span.start, it.span.end);
+                let start = it.span.start;
+                let end = it.span.end;
                 let is_adjacent = (start == lock.span.end || end == lock.span.start)
                     && *it == Lock { span: Span { start, end, ..lock.span }, ..lock };
                 if is_adjacent {

@@ -131,7 +131,8 @@ impl World {
 
     /// Returns two holders that exclude each other.
     fn violation(&self) -> Option<String> {
-        let (now, holders) = (self.clock.elapsed(), &mut self.state.lock().holders);
+        let now = self.clock.elapsed();
+        let holders = &mut self.state.lock().holders;
         holders
             .iter_mut()
             .filter(|it| it.fence.as_ref().is_some_and(Fence::is_valid))
@@ -140,7 +141,8 @@ impl World {
             holders.iter().filter(|it| now < it.last_write).map(|it| (it.node, it.name, it.lock))
         };
         active().flat_map(|one| active().map(move |other| (one, other))).find_map(|(one, other)| {
-            let (a, b) = (one.2.span, other.2.span);
+            let a = one.2.span;
+            let b = other.2.span;
             let conflicts =
                 one.1 == other.1 && a.start.max(b.start) < a.end.min(b.end) && a.is_exclusive;
             (conflicts && one.2.owner != other.2.owner)
@@ -164,7 +166,8 @@ impl Host {
         to: usize,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let (world, from) = (Arc::clone(&self.0), self.1);
+        let world = Arc::clone(&self.0);
+        let from = self.1;
         let trip = self.0.network.spawn(async move {
             world.travel(from, to).await?;
             let result = work.await;
@@ -217,8 +220,8 @@ impl LockHost for Host {
         expected: Option<Version>,
     ) -> Result<bool> {
         self.check_access(domain, |_| false)?;
-        let (world, version) =
-            (Arc::clone(&self.0), Version::new(str::from_utf8(&content).unwrap()));
+        let world = Arc::clone(&self.0);
+        let version = Version::new(str::from_utf8(&content).unwrap());
         let root = domain.root.clone();
         self.send(NODES, async move {
             let registers = &mut world.state.lock().registers;
@@ -249,7 +252,8 @@ impl Node {
     fn restart(&mut self, world: &Arc<World>, node: usize, adopts: bool) {
         let file =
             |it: &MountJournal| File::from(it.descriptor().unwrap().try_clone_to_owned().unwrap());
-        let (old, copy) = (file(&self.journal), file(&MountJournal::create(0).unwrap()));
+        let old = file(&self.journal);
+        let copy = file(&MountJournal::create(0).unwrap());
         if adopts {
             let mut bytes = vec![0; old.metadata().unwrap().len() as usize];
             old.read_exact_at(&mut bytes, 0).unwrap();
@@ -257,7 +261,8 @@ impl Node {
         }
         let (journal, mut records) = MountJournal::open(copy.into()).unwrap();
         let runtime = self.runtime.insert(Builder::new_current_thread().build().unwrap());
-        let (service, _entered) = (Arc::new(LockService::default()), runtime.enter());
+        let service = Arc::new(LockService::default());
+        let _entered = runtime.enter();
         service.connect(
             Arc::new(Host(Arc::clone(world), node)),
             self.clock.clone(),
@@ -290,7 +295,8 @@ async fn program(world: Arc<World>, node: usize, locks: Arc<MountLocks>) {
         let may_idle =
             world.is_faulty() && world.clock.elapsed() < FAULTS_END / 2 && random.below(10) == 0;
         world.clock.sleep(world.up_to(if may_idle { 120_000 } else { 500 })).await;
-        let (name, start) = (2 + random.below(2), random.below(3));
+        let name = 2 + random.below(2);
+        let start = random.below(3);
         let span = Span {
             is_flock: false,
             is_exclusive: random.below(3) > 0,
@@ -366,8 +372,8 @@ async fn hold(world: Arc<World>, node: usize, session: Arc<Session>, name: u64, 
 }
 
 fn inject_fault(world: &Arc<World>, nodes: &mut [Node]) {
-    let (node, other) =
-        (world.random.below(NODES as u64) as usize, world.random.below(NODES as u64 + 1) as usize);
+    let node = world.random.below(NODES as u64) as usize;
+    let other = world.random.below(NODES as u64 + 1) as usize;
     let until = FAULTS_END.min(world.clock.elapsed() + world.up_to(70_000));
     let is_any_frozen = nodes.iter().any(|it| it.frozen_until > world.clock.elapsed());
     match world.random.below(11) {
@@ -396,8 +402,8 @@ fn inject_fault(world: &Arc<World>, nodes: &mut [Node]) {
 
 /// Runs one history, and returns how many locks were granted and how many have lapsed.
 fn run(seed: u64) -> [u64; 2] {
-    let (network, clock) =
-        (Builder::new_current_thread().build().unwrap(), || Clock::manual(UnixMillis(0)));
+    let network = Builder::new_current_thread().build().unwrap();
+    let clock = || Clock::manual(UnixMillis(0));
     let world = Arc::new(World {
         clock: clock(),
         random: Random::seeded(seed),
@@ -413,7 +419,8 @@ fn run(seed: u64) -> [u64; 2] {
     };
     let mut nodes: [Node; NODES] = std::array::from_fn(new);
     nodes.iter_mut().enumerate().for_each(|(at, it)| it.restart(&world, at, false));
-    let (lost, loss) = (seed as usize % NODES, FAULTS_END + Duration::from_secs(60));
+    let lost = seed as usize % NODES;
+    let loss = FAULTS_END + Duration::from_secs(60);
     while world.clock.elapsed() < loss + Duration::from_secs(33) {
         world.clock.advance(STEP);
         let now = world.clock.elapsed();

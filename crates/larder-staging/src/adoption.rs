@@ -87,7 +87,8 @@ impl JournalField for Additions {
         }
         let (refusal, is_late) = JournalField::decode(input)?;
         let mut flag = || bool::decode(input).unwrap_or(false);
-        let (is_displaced, is_exception) = (flag(), flag());
+        let is_displaced = flag();
+        let is_exception = flag();
         let mergeable = if flag() { Some(Vec::decode(input)?) } else { None };
         Some(Self { refusal, is_late, is_displaced, is_exception, mergeable })
     }

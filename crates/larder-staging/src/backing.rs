@@ -44,7 +44,8 @@ impl Staging {
     /// [`Draft::with_backing`]. Blocks, and reads all of it.
     /// Fails if the file has been deleted, or the disk fails.
     pub fn link(&self, file: &File) -> Result<StagedFile> {
-        let (source, path) = (format!("/proc/self/fd/{}", file.as_raw_fd()), self.new_path());
+        let source = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let path = self.new_path();
         let writable = File::options().read(true).write(true).open(&source);
         let mut staged = StagedFile::new(writable.map_err(|it| failed(&path, it))?, path);
         staged.is_temporary = true;
@@ -70,7 +71,8 @@ impl Draft {
     /// Counts the writes through mappings of a backing file as a change.
     pub async fn detect_mapped_writes(self: &Arc<Self>) -> Result<()> {
         let Some(staged) = self.backing() else { return Ok(()) };
-        let (_lock, draft) = (self.operation_lock.lock().await, Arc::clone(self));
+        let _lock = self.operation_lock.lock().await;
+        let draft = Arc::clone(self);
         let detect = move || {
             let is_only_appended = draft.is_only_appended(&staged)?;
             let Some(digest) = staged.changed_digest()? else { return Ok(()) };

@@ -128,9 +128,12 @@ fn add_files(report: &mut WaitingReport, StagingArea { directory: staging, draft
 
 fn add_uploads(report: &mut WaitingReport, uploads: &Directory) {
     for upload in uploads_in(uploads) {
-        let (parts, since) = (upload.parts_blocking(), UnixMillis::from_system_time(upload.begun));
+        let parts = upload.parts_blocking();
+        let since = UnixMillis::from_system_time(upload.begun);
         let bytes = parts.iter().map(|part| part.length).sum();
-        let (id, path, parts) = (upload.id, upload.path.to_string(), parts.len() as u64);
+        let id = upload.id;
+        let path = upload.path.to_string();
+        let parts = parts.len() as u64;
         let upload = WaitingUpload { id, path, parts, bytes, since };
         report.uploads.add(bytes, upload, |upload| upload.since);
     }

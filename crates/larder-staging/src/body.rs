@@ -18,7 +18,8 @@ impl StagedFile {
         range: Range<u64>,
         after_read: impl Fn(u64) -> Result<()> + Send + Sync + 'static,
     ) -> ByteStream {
-        let (source, end) = (Arc::new((Arc::clone(self), after_read)), range.end);
+        let source = Arc::new((Arc::clone(self), after_read));
+        let end = range.end;
         let chunks = stream::try_unfold(range.start, move |position| {
             let source = Arc::clone(&source);
             async move {

@@ -98,8 +98,8 @@ impl Staging {
         copied.iter().for_each(|(key, receipt)| journal.add_receipt(key, receipt, self.now()));
         for _ in 0..ROUNDS_MAX {
             let max = if copied.is_empty() { FILES_MAX } else { usize::MAX };
-            let (mut files, mut new) =
-                (self.list_beyond(caller, &rename.from, max).await?, Vec::new());
+            let mut files = self.list_beyond(caller, &rename.from, max).await?;
+            let mut new = Vec::new();
             if files.len() > max {
                 if !self.is_protected(caller, &rename.from, &files).await? {
                     let loss = "a program that copies them drops tags, ACLs and user metadata";
@@ -123,7 +123,8 @@ impl Staging {
             check(new.iter().map(|(from, ..)| from.clone()).collect()).await?;
             // After a failure, wait for the copies in flight: a rollback must find them.
             let mut failure = None;
-            let (mut new, mut copies) = (new.into_iter(), stream::FuturesUnordered::new());
+            let mut new = new.into_iter();
+            let mut copies = stream::FuturesUnordered::new();
             loop {
                 failure = failure.or_else(|| cancellation.run(|| Ok(())).err());
                 let room = if failure.is_none() { CONCURRENCY - copies.len() } else { 0 };
@@ -163,7 +164,8 @@ impl Staging {
             source: Some(listed.clone()),
             ..CopyRequest::new(from.clone(), rename.new_path(from)?)
         };
-        let (filesystem, mut backoff) = (&self.filesystem, COPY_RETRIES.backoff());
+        let filesystem = &self.filesystem;
+        let mut backoff = COPY_RETRIES.backoff();
         let mut receipt = loop {
             let error = match filesystem.copy(caller, request.clone()).await {
                 Ok(receipt) => break receipt,
@@ -254,7 +256,8 @@ impl Staging {
             false => pair.is_own_copy.then_some((pair.name, pair.copy)),
         });
         let removals = stream::iter(files).map(|(name, status)| async move {
-            let (path, listed) = (below(removed, &name)?, Validator::of(&status));
+            let path = below(removed, &name)?;
+            let listed = Validator::of(&status);
             match self.filesystem.remove_unchanged(caller, path, listed).await {
                 Err(error) if error.kind() == ErrorKind::Stale => Ok(()),
                 removal => removal,
@@ -308,11 +311,13 @@ impl Staging {
         sources: &Listing,
         copies: &Listing,
     ) -> Result<Vec<Pair>> {
-        let (receipts, mut pairs) = (journal.receipts(), Vec::new());
+        let receipts = journal.receipts();
+        let mut pairs = Vec::new();
         let last = journal.touched().unwrap_or_else(|| self.now()) + COPIED_WITHIN;
         for (name, source) in sources.iter().filter(|(name, status)| !is_marker(name, status)) {
             let Some(copy) = copies.get(name) else { continue };
-            let (from, to) = (below(&rename.from, name)?, below(&rename.to, name)?);
+            let from = below(&rename.from, name)?;
+            let to = below(&rename.to, name)?;
             let (is_copied, is_own_copy) = match receipts.get(&from.key) {
                 Some(receipt) => (receipt.source.matches(source), receipt.copy.matches(copy)),
                 None => {
@@ -328,7 +333,9 @@ impl Staging {
                     (is_copied, is_equal || is_outdated)
                 }
             };
-            let (name, source, copy) = (name.clone(), source.clone(), copy.clone());
+            let name = name.clone();
+            let source = source.clone();
+            let copy = copy.clone();
             pairs.push(Pair { name, source, copy, is_copied, is_own_copy });
         }
         Ok(pairs)
@@ -395,7 +402,8 @@ impl Staging {
 
     /// Lists the files below `directory` until there are more than `max`.
     async fn list_beyond(&self, caller: &Grant, directory: &Path, max: usize) -> Result<Listing> {
-        let (mut files, mut start) = (Listing::new(), ListStart::Beginning);
+        let mut files = Listing::new();
+        let mut start = ListStart::Beginning;
         loop {
             let all = ListRequest::for_directory(directory, start);
             let request =

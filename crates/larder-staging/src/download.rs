@@ -62,7 +62,8 @@ impl Draft {
         let kept = file.handle.status().length.min(length.unwrap_or(u64::MAX));
         let permit = Arc::clone(&file.read_permits).acquire_owned().await;
         let _permit = permit.expect("the semaphore is never closed");
-        let (draft, cancellation) = (Arc::clone(self), cancellation.clone());
+        let draft = Arc::clone(self);
+        let cancellation = cancellation.clone();
         let copied = spawn_blocking(move || {
             let filesystem = &draft.staging.filesystem;
             let staged = Arc::new(draft.staging.create()?);

@@ -98,7 +98,8 @@ impl Draft {
         }
         // Reading the data back is worthwhile only if the name may belong to another client, and
         // possible only if the draft has not been written since.
-        let (is_contested, now) = (self.claim.precondition().is_some(), self.stat());
+        let is_contested = self.claim.precondition().is_some();
+        let now = self.stat();
         let is_unchanged = (now.length, now.modified) == (sent.length, sent.modified);
         let is_own = match self.source() {
             DataSource::Staged(staged) if is_contested && is_unchanged && sent.length > 0 => {
@@ -148,7 +149,9 @@ impl Staging {
     ) -> Result<bool> {
         let filesystem = Arc::clone(&self.filesystem);
         let compared = spawn_blocking(move || {
-            let (mut local, mut remote, mut position) = (vec![0; CHUNK], vec![0; CHUNK], 0);
+            let mut local = vec![0; CHUNK];
+            let mut remote = vec![0; CHUNK];
+            let mut position = 0;
             while position < stored.status().length {
                 let count = filesystem.read_at(&stored, position, &mut remote)?;
                 let local_count = read(&mut local[..count], position)?;

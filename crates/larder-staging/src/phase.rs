@@ -97,7 +97,8 @@ impl From<Phase> for PhaseRecord {
             Phase::Abandoned(changes) => Some(changes),
             _ => phase.is_abandoned().then_some(u64::MAX),
         };
-        let (is_linked, is_retired) = (phase.is_linked(), phase.is_retired());
+        let is_linked = phase.is_linked();
+        let is_retired = phase.is_retired();
         Self {
             abandoned,
             is_linked,

@@ -25,7 +25,8 @@ impl Draft {
 
     /// Records that programs lock the file, and the ranges that no other node may write.
     pub fn set_locked(&self, ranges: impl Iterator<Item = Range<u64>>) {
-        let (mut state, mut locked) = (self.lock(), Vec::new());
+        let mut state = self.lock();
+        let mut locked = Vec::new();
         ranges.for_each(|it| add_range(&mut locked, it));
         if state.edits.locked != locked || !state.edits.is_lock_file {
             (state.edits.locked, state.edits.is_lock_file) = (locked, true);
@@ -87,7 +88,8 @@ impl Draft {
     ) -> Result<()> {
         self.detect_mapped_writes().await?;
         let _lock = self.operation_lock.lock().await;
-        let (found, is_backing) = (next.handle.status().clone(), self.backing_number().is_some());
+        let found = next.handle.status().clone();
+        let is_backing = self.backing_number().is_some();
         {
             let mut state = self.lock();
             let is_same = state.base() == base.as_ref().map(|it| &it.version)
@@ -129,7 +131,8 @@ impl Draft {
         if self.backing_number().is_some() {
             return Err(Error::stale("its changes were set aside; open it again"));
         }
-        let (mut state, found) = (self.lock(), next.handle.status().clone());
+        let mut state = self.lock();
+        let found = next.handle.status().clone();
         let is_current = state.bytes.are_saved() && state.base() == Some(&found.version);
         if is_current || (state.phase.is_linked() && !state.is_interrupted()) {
             return Ok(false);

@@ -99,7 +99,8 @@ impl Drafts {
     ) -> Result<Recovery> {
         let unfinished = self.staging.unfinished_renames()?;
         self.staging.restore_names()?;
-        let (mut complete, mut aside) = (Vec::new(), Vec::new());
+        let mut complete = Vec::new();
+        let mut aside = Vec::new();
         for (staged, mut record) in self.staging.scan_unsaved(adopted)? {
             // A file that was staged for this mount, but is not in its journal, belongs to a
             // request that was not answered and starts again.
@@ -198,7 +199,8 @@ impl Draft {
         let modified = posix.modified.unwrap_or(SystemTime::UNIX_EPOCH);
         let stat = StatFields { length, permissions: posix.permissions.unwrap_or(0o644), modified };
         let source = DataSource::Staged(Arc::clone(staged));
-        let (path, attributes) = (record.path.clone(), record.attributes.clone());
+        let path = record.path.clone();
+        let attributes = record.attributes.clone();
         let mut draft = Self::new(staging, path, source, stat, attributes);
         draft.location = record.location.clone().or(draft.location.take());
         let mut state = draft.lock();
@@ -226,9 +228,11 @@ impl Recovery {
     /// Finishes or rolls back the interrupted directory renames.
     pub async fn finish_renames(&mut self, drafts: &Drafts) {
         for (journal, rename) in self.unfinished.drain(..) {
-            let (from, to) = (&rename.from, &rename.to);
+            let from = &rename.from;
+            let to = &rename.to;
             let finish = async {
-                let (staging, grant) = (&drafts.staging, Grant::internal());
+                let staging = &drafts.staging;
+                let grant = Grant::internal();
                 let lock = staging.filesystem.claim(Change::MoveDirectory { from, to }).await?;
                 lock.scope(staging.finish_rename(&grant, &journal, &rename)).await
             };
@@ -340,7 +344,8 @@ fn apply_renames(
     record: &mut DraftRecord,
 ) {
     let is_below = |rename: &&DirectoryRename| {
-        let (from, path) = (&rename.from, &record.path);
+        let from = &rename.from;
+        let path = &record.path;
         rename.is_copied
             && from.mount == path.mount
             && path.key.as_str().starts_with(from.key.as_str())

@@ -184,7 +184,8 @@ impl Draft {
     pub async fn save_in_background<F: Future<Output = Result<()>>>(&self, save: impl Fn() -> F) {
         // Loop, because the draft may be reopened and closed while a pass is finishing.
         while self.is_closed_unsaved() && self.begin_background_save() {
-            let (mut retries, mut denials) = (0, 0);
+            let mut retries = 0;
+            let mut denials = 0;
             loop {
                 let tried = self.revision();
                 let Err(error) = save().await else { break };

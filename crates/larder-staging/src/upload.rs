@@ -98,8 +98,10 @@ impl Draft {
     /// Sends the unsaved changes, if any, and retries transient errors a few times. The caller
     /// holds the operation lock.
     pub(crate) async fn upload(self: &Arc<Self>, purpose: Purpose<'_>) -> Result<Option<Uploaded>> {
-        let (clock, mut backoff) = (self.staging.filesystem.clock(), UPLOAD_RETRIES.backoff());
-        let (mut method, mut last_error) = (UploadMethod::Parts, None);
+        let clock = self.staging.filesystem.clock();
+        let mut backoff = UPLOAD_RETRIES.backoff();
+        let mut method = UploadMethod::Parts;
+        let mut last_error = None;
         loop {
             let tried = method;
             let error = match Box::pin(self.try_upload(purpose, &mut method)).await {
@@ -214,13 +216,15 @@ impl Draft {
             Purpose::Rename(to) => (to.clone(), false),
             Purpose::Save(_) => {
                 let base = self.base_precondition(&state);
-                let (needs_base, only_if) = (base.is_some(), base.or(self.claim.precondition()));
+                let needs_base = base.is_some();
+                let only_if = base.or(self.claim.precondition());
                 let writer = self.staging.grant_of(state.user);
                 (Destination { path: state.path.clone(), only_if, writer }, needs_base)
             }
         };
         let has_outdated_metadata = state.streaming.has_outdated_metadata;
-        let (at, request) = (self.staging.now(), self.request(&mut state, &to, method));
+        let at = self.staging.now();
+        let request = self.request(&mut state, &to, method);
         state.edits.unsent = Some(ChangeSet::default());
         state.attempt = Some(state.stat);
         state.progress.upload_length =
@@ -260,7 +264,9 @@ impl Draft {
             }
         };
         state.uploads += 1;
-        let (number, length, draft) = (state.uploads, state.stat.length, Arc::clone(self));
+        let number = state.uploads;
+        let length = state.stat.length;
+        let draft = Arc::clone(self);
         state.sending = 0..length;
         if let Some(sender) = sender {
             staged.unchanged.lock().begin_upload(length);
@@ -288,7 +294,8 @@ impl Draft {
             let path = self.path();
             return Err(Error::stale(format!("{path} is not uploaded: {RELOCATED}")).permanent());
         }
-        let (filesystem, writer) = (&self.staging.filesystem, &to.writer);
+        let filesystem = &self.staging.filesystem;
+        let writer = &to.writer;
         match unsaved {
             SaveRequest::Bytes(number, request) => {
                 let transfer = TransferProgress::default();
@@ -298,7 +305,8 @@ impl Draft {
                 written
             }
             SaveRequest::Parts(number, length, sender) => {
-                let (draft, only_if) = (Arc::clone(self), to.only_if.clone());
+                let draft = Arc::clone(self);
+                let only_if = to.only_if.clone();
                 let advance = Box::new(move |position| draft.advance_upload(number, position));
                 let fence = Fence::current();
                 let completion =

@@ -61,7 +61,8 @@ impl Uploads {
             let request = LeaseRequest::Acquire { holder: holder.clone(), has_waited };
             match self.request_lease(upload, request).await? {
                 LeaseReply::Granted => {
-                    let (uploads, upload) = (Arc::clone(self), upload.clone());
+                    let uploads = Arc::clone(self);
+                    let upload = upload.clone();
                     return Ok(LeaseOutcome::Granted(CompletionLease { uploads, upload, holder }));
                 }
                 LeaseReply::Completed(completed) => return Ok(LeaseOutcome::Completed(completed)),

@@ -218,7 +218,8 @@ impl LeaseTable {
     /// Blocks completions of the upload until [`LeaseTable::remove`] is called, and revokes an
     /// expired lease. Fails if a completion holds a valid lease.
     pub(crate) fn begin_abort(&self, id: &str) -> Result<()> {
-        let (mut leases, now) = (self.leases.lock(), self.clock.elapsed());
+        let mut leases = self.leases.lock();
+        let now = self.clock.elapsed();
         if leases.get(id).is_some_and(|lease| lease.is_completing() && lease.is_valid(now)) {
             return Err(Error::already_exists(
                 "the upload can't be aborted while it is being completed; repeat \
@@ -239,7 +240,8 @@ impl LeaseTable {
     }
 
     fn acquire(&self, id: &str, holder: &LeaseHolder, has_waited: bool) -> LeaseReply {
-        let (mut leases, now) = (self.leases.lock(), self.clock.elapsed());
+        let mut leases = self.leases.lock();
+        let now = self.clock.elapsed();
         if let Some(lease) = leases.get(id) {
             if lease.is_valid(now) {
                 return LeaseReply::Held;

@@ -94,7 +94,9 @@ impl Uploads {
         }
         let peers = self.peers().ok_or_else(no_such_upload)?;
         let find = |node| {
-            let (peers, id, path) = (Arc::clone(peers), id.to_owned(), path.clone());
+            let peers = Arc::clone(peers);
+            let id = id.to_owned();
+            let path = path.clone();
             RemoteUpload { peers, node, store_location: mount.location_id(), id, path }.find()
         };
         if let Some(node) = node_of(id).filter(|node| *node != peers.local_node()) {
@@ -349,7 +351,9 @@ impl RemotePart {
 
     async fn send(&mut self, tag: Option<String>) -> Result<()> {
         self.needs_discard = true;
-        let (number, attempt, offset) = (self.number, self.attempt, self.offset);
+        let number = self.number;
+        let attempt = self.attempt;
+        let offset = self.offset;
         let operation = UploadOperation::Append { number, attempt, offset, tag };
         self.upload.exchange::<()>(operation, &self.buffer).await?;
         self.offset += self.buffer.len() as u64;
@@ -363,7 +367,8 @@ impl Drop for RemotePart {
         if self.needs_discard
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (upload, attempt) = (Arc::clone(&self.upload), self.attempt);
+            let upload = Arc::clone(&self.upload);
+            let attempt = self.attempt;
             // Discard the incomplete part in the background. If that fails, its file is removed
             // later along with the upload.
             TaskKind::Maintenance.spawn_on(&runtime, async move {

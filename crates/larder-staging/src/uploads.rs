@@ -337,7 +337,8 @@ fn parts_in(directory: &Directory) -> io::Result<Vec<Part>> {
         let name = entry.file_name().to_string_lossy().into_owned();
         let Some((number, tag)) = name.split_once('-') else { continue };
         let (Ok(number), Ok(metadata)) = (number.parse(), entry.metadata()) else { continue };
-        let (length, modified) = (metadata.len(), metadata.modified()?);
+        let length = metadata.len();
+        let modified = metadata.modified()?;
         parts.push(Part { number, tag: tag.to_owned(), length, modified });
     }
     // A crash may have left two parts with the same number. Clients use the last one.

@@ -62,7 +62,8 @@ async fn call(request: Request<Incoming>, service: Arc<NodeService>) -> Result<V
 fn respond(
     result: Result<Vec<u8>, Status>,
 ) -> Response<impl Body<Data = Bytes, Error = Infallible>> {
-    let (mut frames, mut trailers) = (Vec::new(), HeaderMap::new());
+    let mut frames = Vec::new();
+    let mut trailers = HeaderMap::new();
     match result {
         Ok(message) => {
             frames.push(Frame::data(larder_grpc::encode(&message)));

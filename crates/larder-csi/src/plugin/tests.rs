@@ -246,7 +246,8 @@ async fn bad_requests_get_their_status_codes() {
 
 #[tokio::test]
 async fn the_servers_refusal_reaches_the_kubelet() {
-    let (node, request) = (Node::start(), request(&[]));
+    let node = Node::start();
+    let request = request(&[]);
     let server = UnixListener::bind(socket_path(node.0.path())).unwrap();
     for (kind, code) in [
         (ErrorKind::Invalid, 3),
@@ -265,7 +266,8 @@ async fn the_servers_refusal_reaches_the_kubelet() {
 
 #[tokio::test]
 async fn a_second_call_for_a_busy_target_is_aborted() {
-    let (node, request) = (Node::start(), request(&[]));
+    let node = Node::start();
+    let request = request(&[]);
     let server = UnixListener::bind(socket_path(node.0.path())).unwrap();
     let second = async {
         let first = next_request(&server).await;
@@ -295,7 +297,8 @@ async fn unpublishing_is_idempotent_and_removes_no_file() {
 #[tokio::test]
 async fn a_plugin_leaves_the_socket_of_its_successor() {
     let node = Node::start();
-    let (path, successor) = (node.socket(), listen(node.0.path()));
+    let path = node.socket();
+    let successor = listen(node.0.path());
     node.1.remove();
     assert!(path.exists());
     successor.remove();

@@ -216,14 +216,16 @@ impl KeyMounts {
                 .with_source(error)
             })?;
         }
-        let (served, runtime) = (Arc::clone(filesystem), runtime.clone());
+        let served = Arc::clone(filesystem);
+        let runtime = runtime.clone();
         let front_end = match kept {
             Some(kept) => FuseFrontEnd::adopt(&settings, &point, served, runtime, kept),
             None => FuseFrontEnd::mount(&settings, &point, served, runtime),
         }?;
         front_end.drafts().inspect(|drafts| backlog.watch(drafts));
         let descriptors = front_end.descriptors()?;
-        let (is_kept, provided_at) = (descriptors.is_some(), filesystem.clock().elapsed());
+        let is_kept = descriptors.is_some();
+        let provided_at = filesystem.clock().elapsed();
         Ok((KeyMount { front_end, is_kept, provided_at }, descriptors))
     }
 }

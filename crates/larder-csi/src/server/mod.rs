@@ -59,7 +59,8 @@ impl Volumes {
     /// Checks that the key has any right in the directory. Whether it exists is left to the plugin.
     async fn check_rights(&self, key: &Arc<str>, path: &str) -> Result<()> {
         let directory: &Path = &path.trim_end_matches('/').parse()?;
-        let (filesystem, caller) = (&self.filesystem, self.filesystem.key_caller(key));
+        let filesystem = &self.filesystem;
+        let caller = self.filesystem.key_caller(key);
         let denied = || {
             Error::denied(format!(
                 "the key {key} has no rights in {path}, or its mount or snapshot does not exist; \

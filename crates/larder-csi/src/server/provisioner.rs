@@ -150,7 +150,8 @@ impl VolumeProvisioner for Provisioner {
     fn usage(&self, path: String) -> BoxFuture<'_, Result<Option<VolumeUsage>>> {
         Box::pin(async move {
             let Some(paths) = VolumePaths::parse(&path) else { return Ok(None) };
-            let (clock, directory) = (self.filesystem.clock(), paths.directory.clone());
+            let clock = self.filesystem.clock();
+            let directory = paths.directory.clone();
             let result = {
                 let mut counts = self.counts.lock();
                 counts.retain(|_, it| clock.elapsed() < it.began + COUNT_LIFETIME);

@@ -45,9 +45,10 @@ impl Server {
             eprintln!("SKIPPED: key mounts need root and FUSE");
             return None;
         }
-        let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
-        let (state, clock) =
-            (directory.path().canonicalize().unwrap(), Clock::manual(UnixMillis(0)));
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = Runtime::new().unwrap();
+        let state = directory.path().canonicalize().unwrap();
+        let clock = Clock::manual(UnixMillis(0));
         let keeper = Keeper::start(&state, Role::Separate).unwrap();
         // It ends when its socket is removed with the directory.
         thread::spawn(|| keeper.run(&AtomicBool::new(false)));
@@ -81,7 +82,8 @@ impl Drop for Server {
 }
 
 fn filesystem(state: &Path, clock: &Clock) -> Arc<Filesystem> {
-    let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
+    let budget = MemoryBudget::new(64 << 20);
+    let metrics = Arc::new(Metrics::new());
     let cache = DirectoryOptions { path: state.join("cache"), capacity: ByteSize(64 << 20) };
     let worker = Worker::open(WorkerParts {
         id: Default::default(),

@@ -103,7 +103,8 @@ fn directories_support_rewind_and_seek() {
     };
     let all: Vec<_> = std::iter::from_fn(|| Some(directory.read()?.unwrap())).collect();
     assert_eq!(all.len(), 2_502);
-    let (back, expected) = (all[500].offset(), all[501].file_name().to_owned());
+    let back = all[500].offset();
+    let expected = all[501].file_name().to_owned();
     directory.seek(back).unwrap();
     assert_eq!(name(directory.read()).0.as_bytes(), expected.as_bytes());
     directory.rewind();

@@ -63,8 +63,10 @@ fn fully_cached_file_is_read_by_passthrough() {
     let content = pattern(LENGTH, 1);
     mounted.store.put("a", content.clone());
     mounted.store.cache_locally("a");
-    let (first, second) = (File::open(mounted.path("a")), File::open(mounted.path("a")));
-    let (mut first, second) = (first.unwrap(), second.unwrap());
+    let first = File::open(mounted.path("a"));
+    let second = File::open(mounted.path("a"));
+    let mut first = first.unwrap();
+    let second = second.unwrap();
     assert!(mounted.store.is_held("a"));
     let mut all = Vec::new();
     first.read_to_end(&mut all).unwrap();
@@ -140,7 +142,8 @@ fn overwritten_file_stays_readable_beside_new_version() {
         return;
     }
     let mounted = TestMount::new(Freshness::Always);
-    let (old, new) = (pattern(LENGTH, 4), pattern(LENGTH - 5, 5));
+    let old = pattern(LENGTH, 4);
+    let new = pattern(LENGTH - 5, 5);
     mounted.store.put("a", old.clone());
     mounted.store.cache_locally("a");
     let mut before = File::open(mounted.path("a")).unwrap();

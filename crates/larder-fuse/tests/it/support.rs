@@ -439,7 +439,8 @@ impl TestMount {
         let runtime = runtime();
         let directory = tempfile::tempdir().unwrap();
         let mut mounted = Self { front_end: None, store, filesystem, runtime, directory };
-        let (filesystem, handle) = (Arc::clone(&mounted.filesystem), mounted.runtime.handle());
+        let filesystem = Arc::clone(&mounted.filesystem);
+        let handle = mounted.runtime.handle();
         let front_end =
             FuseFrontEnd::mount(settings, mounted.directory.path(), filesystem, handle.clone());
         mounted.front_end = Some(front_end.unwrap());

@@ -36,7 +36,8 @@ fn overwritten_file_gets_a_new_inode() {
     mounted.store.put("a", vec![2; 500_000]);
 
     assert!(mounted.read("a").unwrap() == vec![2; 500_000]);
-    let (before, now) = (old.metadata().unwrap(), fs::metadata(mounted.path("a")).unwrap());
+    let before = old.metadata().unwrap();
+    let now = fs::metadata(mounted.path("a")).unwrap();
     assert_ne!(before.ino(), now.ino());
     assert_eq!((before.len(), now.len()), (300_000, 500_000));
     old.read_exact_at(&mut page, 0).unwrap();
@@ -93,9 +94,11 @@ fn no_reader_ever_sees_two_versions() {
     let done = Arc::new(AtomicBool::new(false));
     let readers: Vec<_> = (0..3)
         .map(|_| {
-            let (mounted, done) = (Arc::clone(&mounted), Arc::clone(&done));
+            let mounted = Arc::clone(&mounted);
+            let done = Arc::clone(&done);
             thread::spawn(move || {
-                let (mut whole, mut stale) = (0, 0);
+                let mut whole = 0;
+                let mut stale = 0;
                 while !done.load(Ordering::SeqCst) || whole == 0 {
                     match read_in_pieces(&mounted) {
                         Ok(content) => {

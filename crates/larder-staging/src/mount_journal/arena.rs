@@ -80,12 +80,13 @@ impl Arena {
     /// Maps an existing journal, and returns it with its records.
     pub(super) fn open(file: File) -> io::Result<(Self, Vec<UsedSlot>)> {
         let count = usize::try_from(file.metadata()?.len()).unwrap_or(0) / CHUNK_BYTES;
-        let (arena, mut used) = (Self::create(file)?, Vec::new());
+        let arena = Self::create(file)?;
+        let mut used = Vec::new();
         let mut allocator = arena.allocator.lock();
         for chunk in 0..count {
             arena.map(chunk)?;
-            let (mut position, end) =
-                (HEADER_WORDS.max(chunk * CHUNK_WORDS), (chunk + 1) * CHUNK_WORDS);
+            let mut position = HEADER_WORDS.max(chunk * CHUNK_WORDS);
+            let end = (chunk + 1) * CHUNK_WORDS;
             while position < end {
                 let word = |index: usize| arena.words(position)[index].load(Ordering::Acquire);
                 if word(TAG) == 0 {
@@ -98,7 +99,8 @@ impl Arena {
                 match u8::try_from((word(TAG) >> LENGTH_BITS) % KINDS as u64).unwrap_or(0) {
                     0 => allocator.free.entry(size).or_default().push(position),
                     kind => {
-                        let (key, sequence) = (word(KEY), word(SEQUENCE));
+                        let key = word(KEY);
+                        let sequence = word(SEQUENCE);
                         allocator.sequence = allocator.sequence.max(sequence);
                         used.push(UsedSlot { kind, key, sequence, position });
                     }
@@ -241,7 +243,8 @@ struct Chunk(usize);
 impl Chunk {
     fn map(file: &File, offset: u64) -> io::Result<Self> {
         let offset = libc::off_t::try_from(offset).map_err(io::Error::other)?;
-        let (access, file) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let file = file.as_raw_fd();
         // SAFETY: the kernel chooses the address, so no existing mapping is affected.
         let start = unsafe {
             libc::mmap(ptr::null_mut(), CHUNK_BYTES, access, libc::MAP_SHARED, file, offset)

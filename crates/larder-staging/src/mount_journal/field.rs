@@ -175,7 +175,8 @@ impl JournalField for SystemTime {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         let since = self.duration_since(Self::UNIX_EPOCH);
-        let (is_earlier, distance) = (since.is_err(), since.unwrap_or_else(|it| it.duration()));
+        let is_earlier = since.is_err();
+        let distance = since.unwrap_or_else(|it| it.duration());
         (is_earlier, (distance.as_secs(), distance.subsec_nanos())).encode(out);
     }
 

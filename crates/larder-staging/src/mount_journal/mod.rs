@@ -260,8 +260,10 @@ mod tests {
     /// times between writing a replacement and removing the record that it replaces.
     #[test]
     fn successors_see_what_a_map_holds() {
-        let (random, mut model) = (Random::seeded(1), BTreeMap::new());
-        let (mut journal, mut slots) = (MountJournal::create(7).unwrap(), BTreeMap::new());
+        let random = Random::seeded(1);
+        let mut model = BTreeMap::new();
+        let mut journal = MountJournal::create(7).unwrap();
+        let mut slots = BTreeMap::new();
         for generation in 0..20 {
             for step in 0..500 {
                 let key = random.below(100);
@@ -288,7 +290,8 @@ mod tests {
 
     #[test]
     fn grows_and_reuses_its_memory() {
-        let (journal, large) = (MountJournal::create(7).unwrap(), "x".repeat(9 << 20));
+        let journal = MountJournal::create(7).unwrap();
+        let large = "x".repeat(9 << 20);
         let fill = || (0..5).map(|key| put(&journal, key, &large)).collect::<Vec<_>>();
         drop(fill());
         let length = file_of(&journal).metadata().unwrap().len();
@@ -304,7 +307,8 @@ mod tests {
     #[test]
     fn rejects_damage_other_versions_and_gaps() {
         let journal = MountJournal::create(7).unwrap();
-        let (_slot, file) = (put(&journal, 1, &"some text".to_owned()), file_of(&journal));
+        let _slot = put(&journal, 1, &"some text".to_owned());
+        let file = file_of(&journal);
         let open = || MountJournal::open(file_of(&journal).into());
         file.write_all_at(b"?", 8 * (arena::HEADER_WORDS + arena::SLOT_WORDS) as u64 + 3).unwrap();
         let records = open().unwrap().1.take(RecordKind::Inode);

@@ -48,7 +48,8 @@ impl Draft {
         let parts = Arc::clone(streaming.parts.get_or_insert_with(new));
         let mut table = parts.table.lock();
         table.record_write(bytes, state.stat.length);
-        let (is_due, started) = (table.has_next(), table.started());
+        let is_due = table.has_next();
+        let started = table.started();
         drop(table);
         match &streaming.upload {
             Some((_, time)) if may_restart && is_too_old(*time, state.stat.modified, started) => {

@@ -109,7 +109,8 @@ impl PartTable {
     }
 
     fn count_written(&mut self, index: u32, count: u64, length: u64) {
-        let (range, part) = (self.layout.range(index), self.part(index));
+        let range = self.layout.range(index);
+        let part = self.part(index);
         part.written = part.written.saturating_add(count);
         let is_full = part.written >= range.end - range.start && range.end <= length;
         // The first part is held back, because many formats patch their header last.
@@ -241,7 +242,8 @@ mod tests {
 
     impl Model {
         fn new() -> Self {
-            let (table, stored) = (PartTable::new(Layout::Equal(SIZE)), BTreeMap::new());
+            let table = PartTable::new(Layout::Equal(SIZE));
+            let stored = BTreeMap::new();
             Self { table, file: Vec::new(), sending: Vec::new(), stored, sends: 0 }
         }
 
@@ -298,7 +300,8 @@ mod tests {
     #[test]
     fn the_store_gets_the_final_bytes_after_any_changes() {
         for seed in 0..2_000 {
-            let (random, mut model) = (Random::seeded(seed), Model::new());
+            let random = Random::seeded(seed);
+            let mut model = Model::new();
             let below = |bound| random.below(bound);
             for value in 1..=100 {
                 match below(20) {

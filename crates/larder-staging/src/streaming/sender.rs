@@ -75,7 +75,8 @@ impl SharedParts {
 impl PartSender {
     pub(super) fn spawn(staging: &Staging, spec: UploadSpec, parts: Arc<SharedParts>) -> Self {
         let (completion, requested) = oneshot::channel();
-        let (filesystem, own_spec) = (Arc::clone(&staging.filesystem), spec.clone());
+        let filesystem = Arc::clone(&staging.filesystem);
+        let own_spec = spec.clone();
         let own_parts = Arc::clone(&parts);
         let task = TaskKind::Upload.spawn_on(&staging.runtime, async move {
             run(&filesystem, &own_spec, &own_parts, requested).await.inspect_err(|error| {
@@ -117,7 +118,8 @@ async fn run(
 ) -> Result<FileStatus> {
     let UploadSpec { writer, path, attributes, base, .. } = spec.clone();
     let upload = filesystem.writer().begin_upload(&writer, path, attributes, base).await?;
-    let (mut sending, mut completion) = (FuturesUnordered::new(), None::<Completion>);
+    let mut sending = FuturesUnordered::new();
+    let mut completion = None::<Completion>;
     let completion = loop {
         while sending.len() < upload.concurrency() {
             let Some((index, range)) = parts.table.lock().start_next() else { break };
@@ -161,7 +163,8 @@ async fn send(
     // The first part is sent after the close, and no byte may change until the store has it.
     let can_read_all = index == 0 && !spec.staged.has_dropped_parts();
     let final_length = parts.table.lock().final_length().filter(|_| can_read_all);
-    let (staged, parts) = (Arc::clone(&spec.staged), Arc::clone(parts));
+    let staged = Arc::clone(&spec.staged);
+    let parts = Arc::clone(parts);
     let read: ReadPart = Arc::new(move |range: ByteRange| {
         let parts = Arc::clone(&parts);
         let check = move |_| match parts.table.lock().is_current(index) {
@@ -172,7 +175,8 @@ async fn send(
     });
     let is_in = |base: &FileStatus| spec.staged.unchanged.lock().contains(&base.version, &range);
     let is_unchanged = spec.base.as_ref().is_some_and(is_in);
-    let (number, range) = (index + 1, ByteRange::new(range.start, range.end));
+    let number = index + 1;
+    let range = ByteRange::new(range.start, range.end);
     let part = FilePart { number, range, read_for_checksum: Arc::clone(&read), read, final_length };
     match is_unchanged {
         true => (index, upload.send_unchanged(&spec.writer, part).await),
