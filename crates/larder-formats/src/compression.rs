@@ -58,10 +58,13 @@ fn is_bgzip(extra: &[u8]) -> bool {
 /// Decompresses all frames and returns whether that was possible. From the first frame that needs a
 /// dictionary or exceeds the memory limit, only the block structure is checked.
 pub(crate) fn unzstd(file: &mut RangeReader, into: &mut impl Write) -> ParseResult<bool> {
-    let (mut is_all, mut has_content, is_pzstd) = (true, false, file.matches_at(0, PZSTD));
+    let mut is_all = true;
+    let mut has_content = false;
+    let is_pzstd = file.matches_at(0, PZSTD);
     while file.remaining() > 0 {
         let announces = is_pzstd && file.matches_at(file.position, PZSTD);
-        let (start, magic) = (file.position, file.read_bytes(4)?);
+        let start = file.position;
+        let magic = file.read_bytes(4)?;
         if little_endian(&magic) >> 4 == 0x0184_d2a5 {
             // A skippable frame.
             let length = file.read_uint(4)?;
@@ -121,7 +124,9 @@ impl ZstdFrameHeader {
     fn skip_blocks(&self, file: &mut RangeReader) -> ParseResult {
         loop {
             let header = file.read_uint(3)?;
-            let (is_last, kind, length) = (header & 1 == 1, (header >> 1) & 3, header >> 3);
+            let is_last = header & 1 == 1;
+            let kind = (header >> 1) & 3;
+            let length = header >> 3;
             ensure(kind < 3 && length <= 128 << 10, "invalid block header")?;
             // An RLE block stores its byte only once.
             file.skip(if kind == 1 { 1 } else { length })?;

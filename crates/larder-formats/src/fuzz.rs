@@ -155,7 +155,8 @@ fn outcome_of(check: fn(&mut RangeReader) -> ParseResult, file: &[u8]) -> Option
 
 /// Runs a parser on this thread, and asserts that it never reads past the end of the file.
 fn walk<T>(file: &[u8], window: u64, walker: impl FnOnce(&mut RangeReader) -> T) -> T {
-    let (length, bytes) = (file.len() as u64, Bytes::copy_from_slice(file));
+    let length = file.len() as u64;
+    let bytes = Bytes::copy_from_slice(file);
     let fetch = move |range: ByteRange| {
         assert!(!range.is_empty() && range.end <= length, "requested {range} of {length} bytes");
         let part = bytes.slice(range.start as usize..range.end as usize);

@@ -100,7 +100,8 @@ fn gguf(header: &mut Header<'_>) -> Result<Tensors, Stop> {
         [0, 0, 0, 2 | 3] => true,
         _ => return Err(Stop::Invalid("unsupported GGUF version")),
     };
-    let (count, keys) = (header.uint(8)?, header.uint(8)?);
+    let count = header.uint(8)?;
+    let keys = header.uint(8)?;
     if count > TENSORS_MAX as u64 {
         return Err(Stop::Invalid(TOO_MANY));
     }
@@ -145,7 +146,8 @@ struct Header<'a> {
 
 impl<'a> Header<'a> {
     fn take(&mut self, count: u64) -> Result<&'a [u8], Stop> {
-        let (start, end) = (self.position, self.position.saturating_add(count));
+        let start = self.position;
+        let end = self.position.saturating_add(count);
         if end > self.bytes.len() as u64 {
             return Err(Stop::Incomplete(end));
         }
@@ -169,7 +171,8 @@ impl<'a> Header<'a> {
             GGUF_STRING => (0..count).try_for_each(|_| self.string().map(drop)),
             GGUF_ARRAY if depth == DEPTH_MAX => Err(Stop::Invalid("arrays are nested too deeply")),
             GGUF_ARRAY => (0..count).try_for_each(|_| {
-                let (kind, count) = (self.uint(4)?, self.uint(8)?);
+                let kind = self.uint(4)?;
+                let count = self.uint(8)?;
                 self.skip_values(kind, count, depth + 1)
             }),
             _ => self.take(scalar_size(kind)?.saturating_mul(count)).map(drop),

@@ -36,8 +36,11 @@ pub(crate) fn check(file: &mut RangeReader) -> ParseResult {
         file.leave_unchecked("footer is encrypted");
         return Ok(());
     };
-    let (mut has_schema, mut has_rows, mut is_signed) = (false, false, false);
-    let (mut bytes, mut is_elsewhere) = (0_u64, false);
+    let mut has_schema = false;
+    let mut has_rows = false;
+    let mut is_signed = false;
+    let mut bytes = 0_u64;
+    let mut is_elsewhere = false;
     walk(file, (STRUCT, 0), &mut Vec::new(), &mut |path, value| {
         match (path, value) {
             ([2, 4], ThriftValue::Text(_)) => has_schema = true,
@@ -90,7 +93,8 @@ pub fn footer_length(end: &[u8], length: u64) -> Result<u64, &'static str> {
 /// Seeks to the footer. Returns the number of bytes available for pages, or `None` if the footer is
 /// encrypted.
 pub(crate) fn seek_to_footer(file: &mut RangeReader) -> ParseResult<Option<u64>> {
-    let (start, end) = (file.read_bytes(4)?, file.read_tail(8)?);
+    let start = file.read_bytes(4)?;
+    let end = file.read_tail(8)?;
     let length = footer_length(&end, file.length)?;
     ensure(start == b"PAR1" || end.ends_with(&start), "missing PAR1 magic number")?;
     file.position = file.length - 8 - length;

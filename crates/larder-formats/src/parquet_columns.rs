@@ -137,7 +137,8 @@ impl RangeFinder {
 }
 
 fn range((start, length): (i64, i64)) -> Option<ByteRange> {
-    let (start, length) = (u64::try_from(start).ok()?, u64::try_from(length).ok()?);
+    let start = u64::try_from(start).ok()?;
+    let length = u64::try_from(length).ok()?;
     (start > 0 && length > 0).then(|| ByteRange::new(start, start + length))
 }
 

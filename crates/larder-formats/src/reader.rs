@@ -47,7 +47,8 @@ pub(crate) fn little_endian(bytes: &[u8]) -> u64 {
 
 /// Reads a varint: seven bits per byte, least significant first.
 pub(crate) fn varint(bytes: &mut impl Read) -> ParseResult<u64> {
-    let (mut number, mut byte) = (0, [0]);
+    let mut number = 0;
+    let mut byte = [0];
     for shift in (0..64).step_by(7) {
         bytes.read_exact(&mut byte).map_err(|_| TOO_SHORT)?;
         number |= u64::from(byte[0] & 0x7f) << shift;
@@ -89,8 +90,12 @@ fn wait<T>(wanted: &mut oneshot::Sender<()>, work: impl Future<Output = Result<T
 impl RangeReader {
     /// Returns the reader and a guard. Dropping the guard cancels its reads.
     pub(crate) fn new(length: u64, fetch: Fetch, window_min: u64) -> (Self, oneshot::Receiver<()>) {
-        let ((wanted, waiting), buffered) = (oneshot::channel(), ByteRange::new(0, 0));
-        let (at, bytes, unchecked, failure) = (0, Vec::new(), None, None);
+        let (wanted, waiting) = oneshot::channel();
+        let buffered = ByteRange::new(0, 0);
+        let at = 0;
+        let bytes = Vec::new();
+        let unchecked = None;
+        let failure = None;
         (
             Self {
                 length,
@@ -115,7 +120,8 @@ impl RangeReader {
         let (mut file, _waiting) = Self::new(length, fetch, WINDOW_MIN);
         let thread = THREADS.acquire().await;
         unblock(move || {
-            let (_thread, result) = (thread, parse(&mut file));
+            let _thread = thread;
+            let result = parse(&mut file);
             file.failure.map_or(Ok(result), Err)
         })
         .await?

@@ -48,7 +48,8 @@ impl<'de> Visitor<'de> for TensorExtentVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut tensors: A) -> Result<Self::Value, A::Error> {
-        let (mut end, mut bytes) = (0, 0_u64);
+        let mut end = 0;
+        let mut bytes = 0_u64;
         while let Some(name) = tensors.next_key::<String>()? {
             if name == "__metadata__" {
                 tensors.next_value::<IgnoredAny>()?;

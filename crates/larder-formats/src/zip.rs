@@ -44,7 +44,8 @@ pub(crate) fn check(file: &mut RangeReader) -> ParseResult {
     };
     let mut found = 0_u64;
     // Bound the total size, because overlapping members could make the check run indefinitely.
-    let (mut next, mut remaining) = (start, start);
+    let mut next = start;
+    let mut remaining = start;
     while next < end {
         let mut members = Vec::new();
         file.position = next;

@@ -23,7 +23,8 @@ pub(crate) async fn with_backoff<T, F: Future<Output = Result<T>>>(
     clock: &Clock,
     change: impl Fn() -> F,
 ) -> Result<T> {
-    let (mut backoff, deadline) = (FILE_RETRIES.backoff(), clock.elapsed() + RETRY_DEADLINE);
+    let mut backoff = FILE_RETRIES.backoff();
+    let deadline = clock.elapsed() + RETRY_DEADLINE;
     loop {
         match change().await {
             Err(error) if clock.elapsed() < deadline && backoff.wait(&error, clock).await => {}

@@ -90,7 +90,8 @@ impl<'a> Survey<'a> {
     /// Asks a zone's owners of the files. If those are many, each is chosen by the bytes it stands
     /// for.
     pub(crate) async fn report(&self, zone: &Zone) -> Result<DatasetReport> {
-        let (bytes, random) = (self.bytes(), Random::new());
+        let bytes = self.bytes();
+        let random = Random::new();
         let listed: f64 = self.files.iter().map(|it| it.0.status.length as f64).sum();
         let count = self.files.len() as f64;
         let most = (CHECKED_BYTES_MAX / listed * count).clamp(PROBES as f64, CHECKED_MAX as f64);
@@ -107,12 +108,16 @@ impl<'a> Survey<'a> {
         }
         let checked: Vec<_> =
             stream::iter(checks).buffer_unordered(CONCURRENCY).try_collect().await?;
-        let (mut total, mut missing, mut requests) = (f64::MIN_POSITIVE, 0.0, 0.0);
+        let mut total = f64::MIN_POSITIVE;
+        let mut missing = 0.0;
+        let mut requests = 0.0;
         for (_, weight, length, cached) in &checked {
             (total, missing) = (total + weight * length, missing + weight * (length - cached));
             requests += if cached < length { *weight } else { 0.0 };
         }
-        let (share, mut variance, mut probes) = (1.0 - missing / total, 0.0, [0.0; PROBES]);
+        let share = 1.0 - missing / total;
+        let mut variance = 0.0;
+        let mut probes = [0.0; PROBES];
         for (probe, weight, length, cached) in &checked {
             let residual = weight * (cached - share * length) / total;
             probe.inspect(|it| probes[*it] += residual);
@@ -137,7 +142,8 @@ impl<'a> Survey<'a> {
 
     /// Lists all files in `directory`, and asks a zone's owners of each.
     pub(crate) async fn count_all(&self, directory: &Path, zone: &Zone) -> Result<DatasetReport> {
-        let (mut sum, mut start) = (DatasetReport::default(), Some(ListStart::Beginning));
+        let mut sum = DatasetReport::default();
+        let mut start = Some(ListStart::Beginning);
         while let Some(at) = start {
             let page = self.list(&prefix_of(directory), at, 1_000).await?;
             for files in page.entries.chunks(CONCURRENCY) {
@@ -165,7 +171,9 @@ impl<'a> Survey<'a> {
     }
 
     async fn explore(&mut self, prefix: String) -> Result<()> {
-        let (mut start, weight, random) = (ListStart::Beginning, Weight(1.0, None), Random::new());
+        let mut start = ListStart::Beginning;
+        let weight = Weight(1.0, None);
+        let random = Random::new();
         while self.files.len() < LISTED_MAX {
             let page = self.list(&prefix, start, 1_000).await?;
             self.files.extend(page.entries.iter().map(|it| (it.clone(), weight)));
@@ -193,7 +201,9 @@ impl<'a> Survey<'a> {
 
     /// Lists a branch, but skips the rest of each longer prefix that fills a page, and returns it.
     async fn split(&self, mut rest: Branch) -> Result<(Vec<(ListEntry, Weight)>, Vec<Branch>)> {
-        let (mut files, mut branches, weight) = (Vec::new(), Vec::new(), rest.weight);
+        let mut files = Vec::new();
+        let mut branches = Vec::new();
+        let weight = rest.weight;
         for _ in 0..SPLIT_PAGES_MAX {
             let page = self.list(&rest.prefix, ListStart::After(rest.after), BRANCH_FILES).await?;
             files.extend(page.entries.iter().map(|it| (it.clone(), weight)));
@@ -210,7 +220,8 @@ impl<'a> Survey<'a> {
     }
 
     async fn list(&self, prefix: &str, start: ListStart, max: u32) -> Result<Arc<ListPage>> {
-        let (mount, prefix) = (self.mount.clone(), prefix.to_owned());
+        let mount = self.mount.clone();
+        let prefix = prefix.to_owned();
         let request =
             ListRequest { mount, prefix, delimiter: None, start, max, current: false, now: true };
         Ok(self.filesystem.list(self.caller, request).await?.page)

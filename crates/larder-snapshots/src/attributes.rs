@@ -30,7 +30,8 @@ impl<'a> AttributeRecorder<'a> {
 
     pub(crate) async fn complete(&self, entry: &mut ManifestEntry) -> Result<()> {
         let Some(mut attributes) = entry.status.attributes.clone() else { return Ok(()) };
-        let (key, tags) = (entry.key.as_str(), attributes.has(Attribute::Tags));
+        let key = entry.key.as_str();
+        let tags = attributes.has(Attribute::Tags);
         if !(self.store.is_directory() && key.ends_with('/')) {
             let lookups = Lookups { tags, acl: self.records_acl, is_edit: false, is_bulk: true };
             attributes.absorb(&self.look_up(key, lookups).await?);

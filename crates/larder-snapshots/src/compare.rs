@@ -101,7 +101,8 @@ fn table_of(entry: &ManifestEntry) -> Option<String> {
 async fn schema(store: Arc<dyn UnderStorage>, entry: ManifestEntry) -> Result<Vec<String>> {
     let length = entry.status.length;
     let fetch = move |range| {
-        let (store, ManifestEntry { key, status, .. }) = (Arc::clone(&store), entry.clone());
+        let store = Arc::clone(&store);
+        let ManifestEntry { key, status, .. } = entry.clone();
         async move {
             match store
                 .read(&key, RangeSpec::Range(range), &Condition::Match(status.version))
@@ -140,10 +141,8 @@ async fn schema_drift(
         same => same,
     };
     let Some(former) = former else { return Ok(String::new()) };
-    let (before, now) = (
-        schema(Arc::new(old.clone()), former).await?,
-        schema(Arc::clone(store), new.clone()).await?,
-    );
+    let before = schema(Arc::new(old.clone()), former).await?;
+    let now = schema(Arc::clone(store), new.clone()).await?;
     let removed = before.iter().filter(|it| !now.contains(it)).map(|it| format!("-{it}"));
     Ok(removed
         .chain(now.iter().filter(|it| !before.contains(it)).map(|it| format!("+{it}")))
@@ -204,7 +203,8 @@ pub(crate) async fn diff(
             Ok(Some(Difference { drift, ..Difference::of(what, entry) }))
         },
     );
-    let (mut all, mut last) = (all.try_buffered(CONCURRENCY).boxed(), None);
+    let mut all = all.try_buffered(CONCURRENCY).boxed();
+    let mut last = None;
     while let Some(difference) = all.try_next().await? {
         let Some(Difference { what, entry, why, drift }) = difference else { continue };
         listener.send_finding(what, entry.key.as_str(), why).await;

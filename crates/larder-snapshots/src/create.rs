@@ -141,7 +141,8 @@ impl SnapshotBuilder<'_> {
     /// Creates the store's native snapshot, replacing one that an interrupted attempt left behind.
     /// Returns `false` if the store has none, or if one with this name was made by someone else.
     async fn create_native(&self, name: &str) -> Result<bool> {
-        let (mounted, root) = (&self.snapshot_store.mounted, format!(".snapshot/{name}/"));
+        let mounted = &self.snapshot_store.mounted;
+        let root = format!(".snapshot/{name}/");
         if self.kind == StoreKind::Objects || mounted.is_directory() {
             return Ok(mounted.set_native_snapshot(name, true).await);
         }
@@ -166,7 +167,8 @@ impl SnapshotBuilder<'_> {
     }
 
     async fn write(&self, index: &mut ManifestIndex, mut file: File) -> Result<()> {
-        let (store, key) = (&self.snapshot_store.store, key_of(&index.info.name)?);
+        let store = &self.snapshot_store.store;
+        let key = key_of(&index.info.name)?;
         let skipped = self.snapshot_store.mounted.skipped().report();
         tokio::select! {
             spooled = self.spool(index, &mut file).boxed() => spooled?,
@@ -233,14 +235,16 @@ impl SnapshotBuilder<'_> {
         index: &mut ManifestIndex,
         file: &mut File,
     ) -> Result<BTreeSet<Key>> {
-        let (own, path) = (index.info.native_path.clone(), &index.info.path.clone());
+        let own = index.info.native_path.clone();
+        let path = &index.info.path.clone();
         let keeper = self.keep.then(|| CopyKeeper::new(self.snapshot_store, path.clone()));
         let files =
             index.info.at.map_or_else(|| self.list(&own, path), |at| self.list_at(path, at));
         let recorder = AttributeRecorder::new(&self.snapshot_store.mounted, &own, self.keep);
         let entries = files.map_ok(|it| self.complete(it, &own, keeper.as_ref(), &recorder));
         let mut blocks = entries.try_buffered(CONCURRENCY).try_chunks(BLOCK).boxed();
-        let (mut changed, mut last) = (BTreeSet::new(), None);
+        let mut changed = BTreeSet::new();
+        let mut last = None;
         while let Some(block) = blocks.next().await {
             let mut entries = Vec::new();
             for (listed, entry) in block.map_err(|failed| failed.1)? {
@@ -283,7 +287,8 @@ impl SnapshotBuilder<'_> {
     /// Returns whether a file differed from its listed version when it was examined or copied. The
     /// second listing would miss a file that was changed back.
     fn has_changed(&self, listed: &ManifestEntry, entry: &ManifestEntry) -> bool {
-        let (listed, status) = (&listed.status.version, &entry.status);
+        let listed = &listed.status.version;
+        let status = &entry.status;
         (listed.is_known() && status.version != *listed)
             || (self.keep && status.length > 0 && entry.kept.is_none())
     }

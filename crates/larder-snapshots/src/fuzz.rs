@@ -58,7 +58,8 @@ pub fn manifest(input: &[u8]) -> bool {
 
 fn packed(input: &[u8]) -> Option<Vec<u8>> {
     let (index, blocks) = str::from_utf8(input).ok()?.split_once('\n')?;
-    let (mut index, mut file): (ManifestIndex, _) = (serde_json::from_str(index).ok()?, Vec::new());
+    let mut index: ManifestIndex = serde_json::from_str(index).ok()?;
+    let mut file = Vec::new();
     for block in blocks.split("\n\n") {
         let lines = block.lines().map(|line| serde_json::from_str(line).ok());
         let lines: Vec<Value> = lines.collect::<Option<_>>()?;
@@ -107,7 +108,8 @@ fn list(
     delimiter: Option<&str>,
     names_max: usize,
 ) -> Vec<String> {
-    let (prefix, delimiter) = (prefix.to_owned(), delimiter.map(str::to_owned));
+    let prefix = prefix.to_owned();
+    let delimiter = delimiter.map(str::to_owned);
     let mut request = ListRequest { prefix, delimiter, start: ListStart::Beginning, max: 1 };
     let mut names = Vec::new();
     while let Ok(page) = run_ready(view.list(&request)) {

@@ -88,8 +88,8 @@ impl<'a> CopyKeeper<'a> {
     }
 
     async fn copy(&self, entry: &ManifestEntry, to: &Key) -> Result<(Version, Checksum)> {
-        let (SnapshotStore { mounted, store }, ManifestEntry { key, status, .. }) =
-            (self.snapshot_store, entry);
+        let SnapshotStore { mounted, store } = self.snapshot_store;
+        let ManifestEntry { key, status, .. } = entry;
         let mut attributes = Attributes::default();
         attributes
             .inherit_encryption(status.attributes.as_deref().unwrap_or(&Attributes::default()));
@@ -142,7 +142,8 @@ impl<'a> CopyKeeper<'a> {
     }
 
     async fn open_earlier(&self) -> Result<Vec<Manifest>> {
-        let (mut all, mut opened) = (self.snapshot_store.manifests().await?, Vec::new());
+        let mut all = self.snapshot_store.manifests().await?;
+        let mut opened = Vec::new();
         all.sort_by_key(|(_, written)| Reverse(*written));
         for (name, _) in all.iter().take(OPENED_MAX) {
             let manifest = Manifest::open(&*self.snapshot_store.store, name).await.ok();

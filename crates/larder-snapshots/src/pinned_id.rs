@@ -51,7 +51,8 @@ impl PinnedManifestId {
 
     async fn pin(&self, id: &str) -> io::Result<()> {
         fs::create_dir_all(self.0.with_file_name("")).await?;
-        let (file, line) = (self.0.clone(), format!("{id}\n"));
+        let file = self.0.clone();
+        let line = format!("{id}\n");
         spawn_blocking(move || AtomicFile::new(&file, Durability::Unsynced).write(line)).await?
     }
 }

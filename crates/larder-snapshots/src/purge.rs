@@ -35,7 +35,8 @@ impl SnapshotStore {
 
     async fn has_copies(&self, name: &str, path: &Path) -> Result<bool> {
         let manifest = Manifest::open(&*self.store, name).await?;
-        let (key, has_own) = (path.key.as_str(), !manifest.index.info.native_path.is_empty());
+        let key = path.key.as_str();
+        let has_own = !manifest.index.info.native_path.is_empty();
         // Look up `a` separately, because other keys sort between `a` and `a/`.
         let file = manifest.get(&*self.store, &path.key).await?;
         if file.is_some_and(|it| has_own || it.kept.is_some()) {

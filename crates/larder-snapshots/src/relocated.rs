@@ -38,7 +38,9 @@ impl SnapshotView {
     pub(crate) async fn relocated_copy(&self, entry: &ManifestEntry) -> Result<Version> {
         let key = entry.copy_key()?;
         let copy = self.store.stat(&key).await?;
-        let (view, entry, version) = (self.clone(), entry.clone(), copy.version.clone());
+        let view = self.clone();
+        let entry = entry.clone();
+        let version = copy.version.clone();
         // Spawn the check: a reader may time out on a large file, and the next one then finds the
         // result cached.
         let verification = TaskKind::Request.spawn(async move {

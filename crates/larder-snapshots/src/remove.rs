@@ -48,7 +48,8 @@ pub(crate) async fn plan_removal(
 }
 
 async fn remove_copies(snapshot_store: &SnapshotStore, manifest: &Manifest) -> Result<()> {
-    let (store, name) = (&*snapshot_store.store, &manifest.index.info.name);
+    let store = &*snapshot_store.store;
+    let name = &manifest.index.info.name;
     for (at, copies) in unreferenced_copies(snapshot_store, manifest).await? {
         let block = manifest.block(store, at).await?;
         let gone = block.iter().zip(copies).filter(|(_, is_unneeded)| *is_unneeded);
@@ -68,7 +69,8 @@ async fn unreferenced_copies(
     snapshot_store: &SnapshotStore,
     manifest: &Manifest,
 ) -> Result<UnreferencedCopies> {
-    let (store, name) = (&*snapshot_store.store, &manifest.index.info.name);
+    let store = &*snapshot_store.store;
+    let name = &manifest.index.info.name;
     let mut unneeded = UnreferencedCopies::new();
     for at in 0..manifest.index.blocks.len() {
         match manifest.block(store, at).await {

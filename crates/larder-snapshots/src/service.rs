@@ -119,8 +119,8 @@ impl Snapshots {
         for mount in self.filesystem.mounts().iter().filter(|it| it.kind != StoreKind::Snapshot) {
             let key = own.alias(&path.key, mount);
             let (Some(key), Ok(store)) = (key, self.host.storage(&mount.name)) else { continue };
-            let (snapshot_store, path) =
-                (SnapshotStore::new(store), Path::new(mount.name.clone(), key));
+            let snapshot_store = SnapshotStore::new(store);
+            let path = Path::new(mount.name.clone(), key);
             let copies = snapshot_store.retained_copies(&path).boxed();
             let found = tokio::time::timeout(RETAINED_COPIES_TIMEOUT, copies).await;
             match found.unwrap_or_else(|_| Err(Error::unavailable("timed out"))) {

@@ -44,10 +44,9 @@ impl SnapshotStore {
 
     /// Streams the files under `root` whose relative keys start with `path`.
     pub(crate) fn files(&self, root: &str, path: &str) -> Entries<'_> {
-        let (cut, first) = (
-            root.len(),
-            ListRequest { prefix: [root, path].concat(), max: 1_000, ..ListRequest::default() },
-        );
+        let cut = root.len();
+        let first =
+            ListRequest { prefix: [root, path].concat(), max: 1_000, ..ListRequest::default() };
         let pages = stream::try_unfold(Some(first), move |request| async move {
             let Some(request) = request else { return Ok::<_, Error>(None) };
             let page = list_visible(&*self.store, request.clone()).await?;

@@ -134,7 +134,8 @@ async fn a_changed_file_is_served_from_its_copy_or_reported_lost() {
     verify(&lake.snapshot_store.view("bare"), &lake.listener).await.unwrap();
     assert_eq!(lake.findings(), ["lost changed", "lost gone"]);
 
-    let (view, now) = (lake.snapshot_store.view("kept"), lake.snapshot_store.files("", ""));
+    let view = lake.snapshot_store.view("kept");
+    let now = lake.snapshot_store.files("", "");
     diff(&view, &lake.snapshot_store.store, now, &lake.listener).await.unwrap();
     assert_eq!(lake.findings(), ["changed changed", "went gone", "came new"]);
 }

@@ -110,7 +110,8 @@ impl SnapshotView {
 
     /// Reads an entry from the first source that has its content.
     async fn open(&self, entry: &ManifestEntry, span: RangeSpec) -> Result<Content> {
-        let (name, key) = (&self.name, &entry.key);
+        let name = &self.name;
+        let key = &entry.key;
         let mut denial = None;
         for source in [
             ContentSource::InPlace,
@@ -230,8 +231,9 @@ impl UnderStorage for SnapshotView {
     }
 
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
-        let (manifest, prefix, mut page) =
-            (self.manifest().await?, &request.prefix, ListPage::default());
+        let manifest = self.manifest().await?;
+        let prefix = &request.prefix;
+        let mut page = ListPage::default();
         let mut after = match &request.start {
             ListStart::Beginning => String::new(),
             ListStart::After(key) | ListStart::Token(key) => key.clone(),
@@ -244,7 +246,8 @@ impl UnderStorage for SnapshotView {
             };
             // A listing's attributes are cached like those of `stat`, so the two must agree.
             let complete = entry.status.attributes.is_some().then(|| self.status(&entry, None));
-            let (key, status) = (entry.key, complete.unwrap_or(entry.status));
+            let key = entry.key;
+            let status = complete.unwrap_or(entry.status);
             let delimiter = request.delimiter.as_deref().filter(|it| !it.is_empty());
             let group = delimiter.and_then(|it| {
                 let end = prefix.len() + key.as_str()[prefix.len()..].find(it)? + it.len();

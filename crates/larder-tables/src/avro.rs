@@ -55,7 +55,8 @@ pub(crate) fn for_each_record(
     let codec = header.get(&b"avro.codec"[..]).copied().unwrap_or(b"null");
     let sync = input.take(SYNC_LENGTH)?;
     while !input.rest.is_empty() {
-        let (count, block) = (input.long()?, decompress(codec, input.bytes()?)?);
+        let count = input.long()?;
+        let block = decompress(codec, input.bytes()?)?;
         if input.take(SYNC_LENGTH)? != sync {
             return Err("an Avro block does not end with the sync marker".into());
         }
@@ -235,8 +236,8 @@ mod tests {
     }
 
     fn container(schema: &Value, record: &[u8]) -> Vec<u8> {
-        let (key, schema) =
-            (with_length(b"avro.schema"), with_length(schema.to_string().as_bytes()));
+        let key = with_length(b"avro.schema");
+        let schema = with_length(schema.to_string().as_bytes());
         let sync = [7; SYNC_LENGTH];
         [MAGIC, &[2], &key, &schema, &[0], &sync, &[2], &with_length(record), &sync].concat()
     }

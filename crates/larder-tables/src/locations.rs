@@ -66,7 +66,8 @@ impl Locations {
     /// Returns the path of a normalized Alluxio URI. Only the Hadoop jar knows the mapping, so this
     /// assumes that the table's mount is Alluxio's root, or a directory of its name there.
     fn alluxio_path(&self, uri: &str) -> Option<Path> {
-        let (mount, path) = (&self.directory.mount, uri.strip_prefix(ALLUXIO)?.strip_prefix('/')?);
+        let mount = &self.directory.mount;
+        let path = uri.strip_prefix(ALLUXIO)?.strip_prefix('/')?;
         let key = path.strip_prefix(&format!("{mount}/")).unwrap_or(path);
         Some(Path::new(mount.clone(), Key::new(key).ok()?))
     }

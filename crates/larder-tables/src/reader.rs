@@ -80,10 +80,14 @@ impl TableReader {
 
     /// Returns a function that reads ranges of one version of a file.
     pub(crate) fn ranges_of(&self, path: &Path, status: &FileStatus) -> Fetch {
-        let (this, path, status) = (self.clone(), path.clone(), status.clone());
+        let this = self.clone();
+        let path = path.clone();
+        let status = status.clone();
         Box::new(move |range| {
-            let (Self { filesystem, caller }, path) = (this.clone(), path.clone());
-            let (span, pinned) = (RangeSpec::Range(range), Some(status.clone()));
+            let Self { filesystem, caller } = this.clone();
+            let path = path.clone();
+            let span = RangeSpec::Range(range);
+            let pinned = Some(status.clone());
             let options = ReadOptions { span, pinned, ..ReadOptions::default() };
             async move { Ok(filesystem.read(&caller, &path, options).await?.into_stream()) }.boxed()
         })

@@ -89,7 +89,10 @@ async fn a_zip_is_intact_only_if_each_member_was_verified() {
     assert_eq!(check("a.zip", &zip(1, 0)).await, Unchecked);
     assert_eq!(check("a.zip", &zip(0, 14)).await, Unchecked);
     let changed = |at: usize, byte| [&plain[..at], &[byte], &plain[at + 1..]].concat();
-    let (name, content, disk, count) = (30, 31, plain.len() - 18, plain.len() - 12);
+    let name = 30;
+    let content = 31;
+    let disk = plain.len() - 18;
+    let count = plain.len() - 12;
     for at in [name, content, count] {
         assert_eq!(check("a.zip", &changed(at, 2)).await, Broken, "{at}");
     }

@@ -19,7 +19,8 @@ enum CheckResult {
 }
 
 async fn check(name: &str, bytes: &[u8]) -> CheckResult {
-    let (length, bytes) = (bytes.len() as u64, Bytes::copy_from_slice(bytes));
+    let length = bytes.len() as u64;
+    let bytes = Bytes::copy_from_slice(bytes);
     let fetch = move |range: ByteRange| {
         let part = bytes.slice(range.start as usize..range.end as usize);
         ready(Ok(stream::iter([Ok(part)]).boxed())).boxed()

@@ -64,7 +64,9 @@ fn other_formats_and_huge_counts_are_rejected_by_their_first_bytes() {
 
 #[test]
 fn deeply_nested_arrays_are_rejected() {
-    let (none, one, array) = (0_u64.to_le_bytes(), 1_u64.to_le_bytes(), 9_u32.to_le_bytes());
+    let none = 0_u64.to_le_bytes();
+    let one = 1_u64.to_le_bytes();
+    let array = 9_u32.to_le_bytes();
     let mut file = [b"GGUF\x03\0\0\0".as_slice(), &none, &one, &none, &array].concat();
     file.extend([array.as_slice(), &one].concat().repeat(100_000));
     assert_eq!(model_tensors(&file, 1 << 40), Err("arrays are nested too deeply"));

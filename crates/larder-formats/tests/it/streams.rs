@@ -22,7 +22,8 @@ pub(crate) fn gzip(content: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn zeroed_gzip_members_are_detected() {
-    let (one, three) = (gzip(TEXT).len(), gzip(TEXT).repeat(3));
+    let one = gzip(TEXT).len();
+    let three = gzip(TEXT).repeat(3);
     assert_truncation_detected("a.gz", &three, &[one, 2 * one]).await;
     assert_eq!(check("a.gz", &zeroed(&three, one..2 * one)).await, Broken);
     assert_eq!(check("a.gz", &zeroed(&three, 2 * one..3 * one)).await, Unchecked);

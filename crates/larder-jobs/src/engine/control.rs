@@ -32,7 +32,8 @@ impl Jobs {
     /// `Unavailable` if a node has not confirmed the change, which is then in effect on the others
     /// and can be repeated. Otherwise see [`Jobs::report`].
     pub async fn set_state(&self, id: &str, state: JobState) -> Result<JobReport> {
-        let (scheduler, job) = (&self.0, self.report(id)?.job);
+        let scheduler = &self.0;
+        let job = self.report(id)?.job;
         let id = job.id.as_str();
         let change = |tracked: &mut TrackedJob| {
             let is_repeated = tracked.is_over() && tracked.last_change.target() == state;
@@ -128,7 +129,8 @@ impl Scheduler {
 
     /// Waits until this node has nothing in flight for a job, if the job is over.
     pub(crate) async fn wait_until_idle(&self, id: &str) -> Result<()> {
-        let (me, deadline) = (self.process(), self.clock().elapsed() + STOP_WAIT_MAX);
+        let me = self.process();
+        let deadline = self.clock().elapsed() + STOP_WAIT_MAX;
         let is_busy = |it: &mut TrackedJob| it.is_over() && !it.answer_poll(&me, None).is_idle;
         while self.registry.with_job_mut(id, is_busy) == Some(true) {
             if self.clock().elapsed() >= deadline {
@@ -143,7 +145,8 @@ impl Scheduler {
 }
 
 fn check_change(tracked: &TrackedJob, wanted: JobState) -> Result<()> {
-    let (id, state) = (&tracked.job.id, tracked.last_change.target());
+    let id = &tracked.job.id;
+    let state = tracked.last_change.target();
     match (state, wanted) {
         (JobState::Done, JobState::Running) => {
             Err(Error::invalid(format!("job {id} is already done")))

@@ -66,7 +66,8 @@ impl Jobs {
     /// Returns whether a job would find anything in `directory` but its marker. A listing of one
     /// level can show more: in a versioned bucket, MinIO keeps the prefixes of removed files.
     pub async fn has_content(&self, directory: &Path) -> Result<bool> {
-        let (name, caller) = (directory.to_string(), Grant::internal());
+        let name = directory.to_string();
+        let caller = Grant::internal();
         Location::open(&name, &self.0.filesystem, &caller, &self.0.seams)?.has_content("").await
     }
 
@@ -100,7 +101,8 @@ impl Jobs {
         let MountRecord { prices, kind, .. } = filesystem.mount(&path.mount)?;
         let file = survey.any_file().filter(|_| kind == StoreKind::Objects);
         report.revalidation = file.and_then(|file| {
-            let (lifetime, name) = (filesystem.lifetime(&file, Duration::ZERO), path.to_string());
+            let lifetime = filesystem.lifetime(&file, Duration::ZERO);
+            let name = path.to_string();
             RevalidationCost::of_listings(
                 report.files,
                 lifetime,
@@ -153,7 +155,8 @@ impl Jobs {
                 "a pin covers a whole directory and counts against no share; omit other options",
             ));
         }
-        let (path, caller): (Path, _) = (path.trim_end_matches('/').parse()?, user(*uid));
+        let path: Path = path.trim_end_matches('/').parse()?;
+        let caller = user(*uid);
         let request =
             RoomRequest { path: &path, key: None, pins: true, is_everywhere: false, zone: None };
         let rooms = zones::covered(filesystem, &path.mount, &options.zones).into_iter().filter_map(
@@ -183,7 +186,8 @@ impl Jobs {
         let mut has_just_started = due.is_some();
         loop {
             self.0.clock().tick(SETTLING_TIME / 10).await;
-            let (now, time) = (self.0.clock().elapsed(), self.0.clock().now());
+            let now = self.0.clock().elapsed();
+            let time = self.0.clock().now();
             if std::mem::replace(&mut peers, self.0.live_peers()) != peers {
                 match self.pins().is_empty() {
                     true => unaware_at = Some((now, time)),

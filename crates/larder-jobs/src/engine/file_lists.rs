@@ -65,7 +65,8 @@ impl Scheduler {
                 part => text.push_str(part),
             }
         }
-        let (id, digest) = (job.id.clone(), job.options.named_files_digest.clone());
+        let id = job.id.clone();
+        let digest = job.options.named_files_digest.clone();
         self.store
             .unblock(move |store| {
                 let list =

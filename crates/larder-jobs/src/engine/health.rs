@@ -22,7 +22,8 @@ const EXPIRY: Duration = Duration::from_secs(24 * 3_600);
 impl Jobs {
     /// Returns the job and schedule failures that still need attention.
     pub fn failures(&self) -> Vec<JobFailure> {
-        let (mut reports, now) = (self.reports(), self.0.clock().now());
+        let mut reports = self.reports();
+        let now = self.0.clock().now();
         reports.retain(|report| !kinds::of(&report.job.work).properties().is_frequent);
         let schedules = &self.0.registry.schedules;
         let mut failures = unresolved(&reports, &schedules.names(), now);
@@ -79,7 +80,8 @@ fn cause(report: &JobReport) -> Option<String> {
 /// Returns whether the job `later` repeated the work of `earlier`, so that the result of `earlier`
 /// no longer matters.
 fn supersedes(later: &JobReport, earlier: &JobReport) -> bool {
-    let (new, old) = (&later.job, &earlier.job);
+    let new = &later.job;
+    let old = &earlier.job;
     let covers = |new: &[String], old: &[String]| new.is_empty() || new == old;
     let limits =
         |it: &JobOptions| [it.min_size, it.max_size, it.min_age_seconds, it.max_age_seconds];

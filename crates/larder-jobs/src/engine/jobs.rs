@@ -58,7 +58,8 @@ impl Jobs {
         let JobsConfig { id, directory, filesystem, seams } = config;
         let ledger = Ledger::new(directory.join("ledger"));
         let state = directory.parent().unwrap_or(&directory).to_owned();
-        let (store, clock) = (Arc::new(JobStore::new(directory)), filesystem.clock());
+        let store = Arc::new(JobStore::new(directory));
+        let clock = filesystem.clock();
         let registry = Arc::new(JobRegistry::new(Tombstones::open(&state, clock)?));
         for update in store.read()? {
             registry.merge(update);

@@ -92,7 +92,8 @@ impl Scheduler {
     /// that are. A large cluster has the reachable ones that follow this node. Any fixed set is
     /// safe, and this one lets a job start in any partition.
     pub(crate) fn choose_voters(&self) -> Vec<Voter> {
-        let (all, peers) = (self.current_voters(), self.peers());
+        let all = self.current_voters();
+        let peers = self.peers();
         let is_away =
             |voter: &Voter| peers.iter().any(|it| it.is_away && it.id == voter.node.to_string());
         let reachable = all.iter().copied().filter(|voter| !is_away(voter)).collect();
@@ -115,7 +116,8 @@ impl Scheduler {
                 self.exchange_state(std::slice::from_ref(&job.id), &nodes).await;
             }
             loop {
-                let (poll, now) = (self.poll(&job.id, None).await, self.clock().now());
+                let poll = self.poll(&job.id, None).await;
+                let now = self.clock().now();
                 match self.registry.update(&job.id, |tracked| tracked.try_end(&poll, now)) {
                     Some(Err(obstacle)) => self.back_off(&job.id, &obstacle, &mut delay).await,
                     _ => return,
@@ -305,7 +307,8 @@ mod tests {
     }
 
     fn open_scheduler(directory: &std::path::Path, clock: &Clock) -> Arc<Scheduler> {
-        let (budget, metrics) = (MemoryBudget::new(8 << 20), Arc::new(Metrics::new()));
+        let budget = MemoryBudget::new(8 << 20);
+        let metrics = Arc::new(Metrics::new());
         let seams = StoreContext::new(clock.clone(), Arc::clone(&metrics), budget.clone());
         let filesystem = Filesystem::new(FilesystemParts {
             mounts: Vec::new(),
@@ -315,7 +318,8 @@ mod tests {
             clock: clock.clone(),
             metrics,
         });
-        let (id, directory) = (WorkerId(0), directory.join("jobs"));
+        let id = WorkerId(0);
+        let directory = directory.join("jobs");
         Jobs::open(JobsConfig { id, directory, filesystem, seams }).unwrap().0
     }
 
@@ -335,7 +339,8 @@ mod tests {
     /// The job's voter is an earlier process, whose grants this one does not know.
     #[tokio::test]
     async fn after_a_restart_a_job_ends_when_the_grants_have_expired_and_says_so_meanwhile() {
-        let (directory, clock) = (tempfile::tempdir().unwrap(), Clock::manual(UnixMillis(0)));
+        let directory = tempfile::tempdir().unwrap();
+        let clock = Clock::manual(UnixMillis(0));
         let scheduler = open_scheduler(directory.path(), &clock);
         let update: JobUpdate = serde_json::from_str(JOB).unwrap();
         let job = update.job.clone();

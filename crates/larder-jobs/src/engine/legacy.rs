@@ -31,8 +31,9 @@ impl JobUpdateListener for Jobs {
     }
 
     fn on_update(&self, update: JobUpdate) {
-        let (scheduler, id, requester) =
-            (Arc::clone(&self.0), update.job.id.clone(), update.asked_by);
+        let scheduler = Arc::clone(&self.0);
+        let id = update.job.id.clone();
+        let requester = update.asked_by;
         scheduler.registry.merge_remote(update);
         if let Some((requester, all)) = requester
             .and_then(|it| Some((it, scheduler.registry.with_job(&id, TrackedJob::full_update)?)))

@@ -19,7 +19,8 @@ pub(super) async fn expand_directories(top: &Location, keys: Vec<String>) -> Res
             files.push(key);
             continue;
         }
-        let (before, mut entries) = (files.len(), top.below(&key));
+        let before = files.len();
+        let mut entries = top.below(&key);
         while let Some(entry) = entries.try_next().await? {
             if files.len() == length_max {
                 return Err(Error::invalid(format!(

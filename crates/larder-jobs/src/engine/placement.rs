@@ -105,7 +105,8 @@ impl Scheduler {
     ) -> Result<(BTreeMap<MountName, String>, bool)> {
         let Properties { is_node_bound, needs_mounts, .. } = kinds::of(work).properties();
         let names = work.command_line().1.into_iter().chain(options.backup_dir.as_deref());
-        let (mut places, mut is_alone) = (BTreeMap::new(), is_node_bound);
+        let mut places = BTreeMap::new();
+        let mut is_alone = is_node_bound;
         for name in names {
             if is_local(name) {
                 is_alone = true;

@@ -74,7 +74,8 @@ pub(crate) async fn plan(
     let mut token: Option<(ListStart, String)> = None;
     loop {
         let known = registry.with_job(id, |known| {
-            let (open, table) = (known.table.pending(round).count(), &known.table);
+            let open = known.table.pending(round).count();
+            let table = &known.table;
             (known.last_change.state, open, table.coverage(round, false), table.next_number(round))
         });
         let Some((JobState::Running, open, Coverage::Key(after), number)) = known else {
@@ -143,7 +144,8 @@ async fn look_up(
         return Ok(ranges);
     }
     let taken = entries.iter().filter(|entry| task.includes(entry));
-    let (files, bytes) = (taken.clone().count() as u64, taken.map(|it| it.status.length).sum());
+    let files = taken.clone().count() as u64;
+    let bytes = taken.map(|it| it.status.length).sum();
     Ok(vec![(
         KeyRange { after, end, files, bytes, omitted: left_out, ..KeyRange::default() },
         entries,

@@ -26,7 +26,8 @@ impl Jobs {
     /// Removes `path` and all paths under it from job state. Returns a message for each unfinished
     /// job that still refers to any of them.
     pub async fn purge(&self, path: &Path) -> Result<Vec<String>> {
-        let (scheduler, path) = (Arc::clone(&self.0), path.clone());
+        let scheduler = Arc::clone(&self.0);
+        let path = path.clone();
         scheduler.pins.purge(&path).await?;
         scheduler.flush().await;
         let _guard = self.0.store.writing.lock().await;
@@ -36,9 +37,11 @@ impl Jobs {
 
 impl Scheduler {
     fn purge(&self, path: &Path) -> Result<Vec<String>> {
-        let (mut pairs, mut remaining) = (HashMap::new(), Vec::new());
+        let mut pairs = HashMap::new();
+        let mut remaining = Vec::new();
         for report in self.registry.reports(report_of) {
-            let (job, id) = (&report.job, &report.job.id);
+            let job = &report.job;
+            let id = &report.job.id;
             let keys = self.purged_keys(job, path);
             if let Ok(Work::PerFile(work)) = kinds::of(&job.work).open(&self.context(job))
                 && let Some(pair) = work.task().ledger_pair
@@ -75,7 +78,8 @@ impl Scheduler {
         let relative = |location: &str| {
             let (mount, directory) = self.resolve(job, location, &own)?;
             let key = own.alias(&path.key, &mount)?;
-            let (key, directory) = (key.as_str(), directory.trim_end_matches('/'));
+            let key = key.as_str();
+            let directory = directory.trim_end_matches('/');
             if covers(key, directory) || covers(key, &format!("{directory}/")) {
                 return Some(String::new());
             }
@@ -97,7 +101,8 @@ impl Scheduler {
             let root = MountRecord { uri: format!("{FILE}/"), endpoint: None, ..own.clone() };
             return Some((root, location[FILE.len()..].trim_start_matches('/').to_owned()));
         }
-        let (Path { mount, key }, mounts) = (location.parse().ok()?, self.filesystem.mounts());
+        let Path { mount, key } = location.parse().ok()?;
+        let mounts = self.filesystem.mounts();
         let same_store = mounts.iter().find(|it| job.places.get(&mount) == Some(&it.location_id()));
         let found = same_store.or_else(|| mounts.iter().find(|it| it.name == mount));
         Some((found.unwrap_or(own).clone(), key.as_str().to_owned()))

@@ -78,17 +78,22 @@ impl JobRunner {
         permits: &Permits,
         mut turn: Option<OwnedMutexGuard<()>>,
     ) -> Result<()> {
-        let (evicted, is_retaken) = (self.scheduler.evicted_pages(), self.claim(&mut range));
+        let evicted = self.scheduler.evicted_pages();
+        let is_retaken = self.claim(&mut range);
         if !self.publish_progress(&mut range) {
             return Ok(());
         }
         self.save_attempt(&range).await;
         let uploads = UploadTracker::new(self.handle.clone(), range_id(&range));
-        let (mut present, failed) = (HashSet::new(), self.failed_before(range.round));
+        let mut present = HashSet::new();
+        let failed = self.failed_before(range.round);
         let items = self.work.task().items(&range, files);
         let mut items = pin!(items.and_then(|item| self.admit(item, permits)));
-        let (mut steps, mut pending) = (RunningSteps::default(), self.omitted_records(&range));
-        let (mut is_listed, mut removals, mut batch) = (false, range.removes_max, None);
+        let mut steps = RunningSteps::default();
+        let mut pending = self.omitted_records(&range);
+        let mut is_listed = false;
+        let mut removals = range.removes_max;
+        let mut batch = None;
         let mut progress_timer = pin!(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
         while fence::check().is_ok() && !(is_listed && self.may_finish(&range, &steps)) {
             tokio::select! {
@@ -254,7 +259,8 @@ impl JobRunner {
     /// Processes one key as the job's kind defines, unless the key is excluded or failed in an
     /// earlier round.
     async fn step(&self, step: Step<'_>) -> StepOutcome {
-        let (Step { item, round, .. }, task) = (step, self.work.task());
+        let Step { item, round, .. } = step;
+        let task = self.work.task();
         match (&item.from, &item.to) {
             (Some(_), _) if item.has_failed => StepOutcome::default(),
             // The last round of a move lists links, and applies the filters to their targets.
@@ -327,7 +333,8 @@ impl JobRunner {
     /// file.
     fn has_failed(&self, item: &MergedEntry, failed: &[JobError]) -> bool {
         let Some(from) = item.from.as_ref().filter(|_| !failed.is_empty()) else { return false };
-        let (source, name) = (&self.work.task().from, self.work.task().from.name(&from.key));
+        let source = &self.work.task().from;
+        let name = self.work.task().from.name(&from.key);
         failed.iter().any(|fault| match fault.path.strip_prefix(&name) {
             Some(rest) => rest.is_empty() || (from.status.is_link() && rest.starts_with('/')),
             None => from.status.is_link() && source.is_skipped_by(&from.key, fault),
@@ -366,8 +373,9 @@ impl JobRunner {
         let saw_all = range.round == 0 && task.file_list.is_none();
         let pair = task.ledger_pair.filter(|_| saw_all && !task.options.is_dry_run);
         let Some(pair) = pair else { return };
-        let (scheduler, after, end) =
-            (Arc::clone(&self.scheduler), range.after.clone(), range.end.clone());
+        let scheduler = Arc::clone(&self.scheduler);
+        let after = range.after.clone();
+        let end = range.end.clone();
         let prune = move || scheduler.ledger.prune(pair, (&after, end.as_deref()), &present);
         // Ignore a panic, which was already logged. The next run prunes the ledger instead.
         let _ = tokio::task::spawn_blocking(prune).await;
@@ -389,8 +397,10 @@ impl JobRunner {
         }
         let is_behind = |reach: &Coverage| matches!(reach, Coverage::Key(last) if key > last);
         if batch.as_ref().is_none_or(|(_, reach)| is_behind(reach)) {
-            let (scheduler, pair) = (Arc::clone(&self.scheduler), self.work.task().ledger_pair?);
-            let (first, end) = (key.clone(), range.end.clone());
+            let scheduler = Arc::clone(&self.scheduler);
+            let pair = self.work.task().ledger_pair?;
+            let first = key.clone();
+            let end = range.end.clone();
             let read = move || scheduler.ledger.read_batch(pair, &first, end.as_deref());
             let known = tokio::task::spawn_blocking(read).await.unwrap_or_default();
             let last = known.keys().max().filter(|_| known.len() == BATCH_MAX).cloned();

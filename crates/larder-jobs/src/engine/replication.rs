@@ -248,7 +248,9 @@ pub(crate) fn split(update: &JobUpdate) -> Vec<JobUpdate> {
 /// job's state. Failures that do not fit are dropped but still counted.
 fn batches(ranges: &[KeyRange]) -> Vec<Vec<KeyRange>> {
     let length = |range: &KeyRange| serde_json::to_vec(range).map_or(0, |text| text.len());
-    let (mut parts, mut part, mut taken) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut taken = 0;
     for mut range in ranges.iter().cloned() {
         let mut bytes = length(&range);
         while bytes > MESSAGE_BYTES_MAX && !range.counters.errors.is_empty() {

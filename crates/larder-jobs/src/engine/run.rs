@@ -69,7 +69,8 @@ impl NextAction {
         nodes: &[WorkerId],
         mine: &BTreeSet<RangeId>,
     ) -> Self {
-        let (work, me) = (&runner.work, runner.scheduler.id);
+        let work = &runner.work;
+        let me = runner.scheduler.id;
         let round = tracked.round(|round, first| work.needs_round(round, first));
         let range = tracked.table.next_for(round, me, nodes, |at| mine.contains(at));
         let is_plenty = tracked.table.pending(round).count() > 2 * RANGES * nodes.len();
@@ -137,10 +138,15 @@ impl JobRunner {
     }
 
     async fn process_ranges(run: &Arc<Self>) {
-        let (scheduler, id) = (&run.scheduler, run.job.id.as_str());
-        let (listed, permits) = (Arc::<ListedRanges>::default(), Arc::new(Permits::new()));
-        let (mut mine, mut is_planning, mut errors) = (BTreeSet::new(), false, 0);
-        let (mut tasks, mut steal_timer) = (JoinSet::new(), StealTimer::default());
+        let scheduler = &run.scheduler;
+        let id = run.job.id.as_str();
+        let listed = Arc::<ListedRanges>::default();
+        let permits = Arc::new(Permits::new());
+        let mut mine = BTreeSet::new();
+        let mut is_planning = false;
+        let mut errors = 0;
+        let mut tasks = JoinSet::new();
+        let mut steal_timer = StealTimer::default();
         // Held by the range of an ordered job that still has files to start.
         let starting = Arc::new(Mutex::new(()));
         let mut changes = scheduler.registry.changes();
@@ -222,7 +228,8 @@ impl JobRunner {
         mine: &BTreeSet<RangeId>,
         timer: &mut StealTimer,
     ) -> Option<(NextAction, bool)> {
-        let (Self { scheduler, job, .. }, now) = (self, self.scheduler.clock().elapsed());
+        let Self { scheduler, job, .. } = self;
+        let now = self.scheduler.clock().elapsed();
         let find = |tracked: &TrackedJob| NextAction::of(tracked, self, nodes, mine);
         let mut next = scheduler.registry.with_job(&job.id, find)?;
         let mut may_claim = timer.may_claim(&next, mine.is_empty(), nodes.len(), now);
@@ -242,7 +249,8 @@ impl JobRunner {
 
     /// Marks a finished job as done. The nodes wait by rank, so usually only one broadcasts this.
     async fn end_in_turn(&self, nodes: &[WorkerId]) {
-        let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
+        let scheduler = &self.scheduler;
+        let id = self.job.id.as_str();
         let turn = nodes.iter().position(|node| *node == scheduler.id).unwrap_or(0);
         let over = scheduler.wait_until(id, TrackedJob::is_over);
         if scheduler.clock().timeout(wait_for_turn(turn, nodes.len()), over).await.is_none() {
@@ -281,7 +289,8 @@ impl JobRunner {
     /// Handles an error: backs off if it is transient, otherwise leaves the job to other nodes or
     /// stops it. Returns the number of consecutive errors.
     async fn wait_or_stop(&self, error: Error, errors: u32) -> u32 {
-        let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
+        let scheduler = &self.scheduler;
+        let id = self.job.id.as_str();
         if JOB_RETRIES.allows(&error, errors) && self.has_begun() {
             tracing::warn!(id, %error, "store unavailable; retrying the job with backoff");
             scheduler.registry.update(id, |it| it.retrying = Some(error.to_string()));

@@ -57,7 +57,8 @@ impl Jobs {
 
     /// Starts the schedule's next job. If that fails, the failure is recorded under `key`.
     async fn start_next(&self, uid: u32, schedule: &Schedule, key: &str) -> Result<()> {
-        let (scheduler, Schedule { spec, every }) = (&self.0, schedule);
+        let scheduler = &self.0;
+        let Schedule { spec, every } = schedule;
         scheduler.discover(&spec.work).await?;
         let (places, is_alone) = scheduler.resolve_mounts(&spec.work, &spec.options)?;
         let all = (&spec.work, &spec.options, places, is_alone.then_some(scheduler.id));

@@ -185,7 +185,8 @@ impl Jobs {
             let id = id.clone();
             scheduler.store.unblock(move |store| store.write_file_list(&id, &file_list)).await?;
         }
-        let (at, state) = (job.began, JobState::Running);
+        let at = job.began;
+        let state = JobState::Running;
         let state_change = StateChange { number: 0, at, state, ending: None, why: None };
         let update = JobUpdate { job, state_change, ranges: Vec::new(), asked_by: None };
         let persisted = update.clone();
@@ -211,8 +212,10 @@ impl Jobs {
     /// Fails with `Invalid` if the job has not finished, no file failed, or only another node can
     /// run it.
     pub async fn retry(&self, uid: u32, id: &str, names_files: bool) -> Result<JobReport> {
-        let (scheduler, report) = (&self.0, self.report(id)?);
-        let (job, id) = (&report.job, &report.job.id);
+        let scheduler = &self.0;
+        let report = self.report(id)?;
+        let job = &report.job;
+        let id = &report.job.id;
         if !report.state.has_ended() {
             return Err(Error::invalid(format!("job {id} has not ended; wait for it, or stop it")));
         }

@@ -42,7 +42,8 @@ impl Jobs {
     async fn run(self) {
         let scheduler = &self.0;
         scheduler.catch_up().await;
-        let (mut running, mut tasks) = (BTreeSet::new(), JoinSet::new());
+        let mut running = BTreeSet::new();
+        let mut tasks = JoinSet::new();
         let mut changes = scheduler.registry.changes();
         loop {
             changes.borrow_and_update();
@@ -115,7 +116,8 @@ impl Scheduler {
         match kinds::of(&job.work).open(&context)? {
             Work::PerFile(work) => {
                 hide_internal_directories(work.locations(), &context).await?;
-                let (scheduler, handle) = (Arc::clone(self), self.handle(&job.id));
+                let scheduler = Arc::clone(self);
+                let handle = self.handle(&job.id);
                 let lease = kinds::needs_lease(&job).then(|| JobLease::new(self, &job.id));
                 let peers = self.serving_peers(Duration::ZERO);
                 JobRunner { scheduler, job, handle, work, lease, peers }.run().await;

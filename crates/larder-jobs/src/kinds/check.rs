@@ -77,8 +77,9 @@ impl FileWork for Checker {
 
 impl Checker {
     async fn check(&self, file: &Entry, context: Option<&CheckContext>) -> StepOutcome {
-        let (path, length, _permit) =
-            (self.task.from.name(&file.key), file.status.length, self.task.acquire_permit().await);
+        let path = self.task.from.name(&file.key);
+        let length = file.status.length;
+        let _permit = self.task.acquire_permit().await;
         match self.remarks(&path, file, context).await {
             Err(error) => StepOutcome::failed(JobError::new(path, &error)),
             Ok((outcome, mut remarks)) => {
@@ -149,7 +150,8 @@ impl Checker {
     }
 
     async fn outlier_remarks(&self, file: &Entry, context: &CheckContext) -> Result<Vec<String>> {
-        let (directory, mut remarks) = (directory_and_extension(&file.key).0, Vec::new());
+        let directory = directory_and_extension(&file.key).0;
+        let mut remarks = Vec::new();
         let start = if directory.is_empty() {
             ListStart::Beginning
         } else {

@@ -64,10 +64,11 @@ impl Kind for CopyFiles {
 
     async fn validate(&self, context: &JobContext) -> Result<()> {
         let CopySpec { from, to, moves, removes_extra, .. } = &self.0;
-        let (source, target) =
-            (canonical_location(from, context).await?, canonical_location(to, context).await?);
+        let source = canonical_location(from, context).await?;
+        let target = canonical_location(to, context).await?;
         if let Some(nesting) = Nesting::of(&source, &target) {
-            let (from, to) = (context.open(from)?, context.open(to)?);
+            let from = context.open(from)?;
+            let to = context.open(to)?;
             refuse_nesting(&nesting, &from, &to, removes_extra.is_some()).await?;
         }
         context.check_writable(to)?;
@@ -181,7 +182,8 @@ impl FileWork for CopyWork {
 
 impl CopyWork {
     async fn copy(&self, from: &Entry, step: Step<'_>) -> StepOutcome {
-        let (Step { item, round, uploads }, Copier { task, to, .. }) = (step, &self.copier);
+        let Step { item, round, uploads } = step;
+        let Copier { task, to, .. } = &self.copier;
         let transfer = Transfer { from, to, item, round, uploads: Some(uploads) };
         let copy = || Box::pin(self.copier.copy_or_move(transfer));
         let (result, digest) = match with_backoff(&task.clock, copy).await {
@@ -226,6 +228,7 @@ async fn ensure_not_empty(from: &Location, to: &Location) -> Result<()> {
             return Ok(());
         }
     }
-    let (from, to) = (from.name(""), to.name(""));
+    let from = from.name("");
+    let to = to.name("");
     Err(Error::invalid(format!("{from} is empty, so nothing was removed from {to}")))
 }

@@ -354,6 +354,7 @@ fn part_length(throttle: &Throttle) -> u64 {
 /// Fails if `bytes` exceed the room for a load.
 pub(crate) fn check_room(bytes: u64, room: Option<&(u64, String)>) -> Result<()> {
     let Some((room, limit)) = room.filter(|it| bytes > it.0) else { return Ok(()) };
-    let (bytes, room) = (ByteSize(bytes), ByteSize(*room));
+    let bytes = ByteSize(bytes);
+    let room = ByteSize(*room);
     Err(Error::internal(format!("{bytes} {TOO_LARGE} {limit}, {room}; load fewer, or make room")))
 }

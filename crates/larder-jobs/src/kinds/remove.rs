@@ -79,8 +79,10 @@ impl FileWork for Remover {
 
 impl Remover {
     async fn remove(&self, listed: &Entry) -> Result<JobCounters> {
-        let (key, done) = (&listed.key, count_processed(listed.status.length));
-        let (mut file, mut only_if) = (listed.clone(), RemovalCondition::None);
+        let key = &listed.key;
+        let done = count_processed(listed.status.length);
+        let mut file = listed.clone();
+        let mut only_if = RemovalCondition::None;
         if self.task.filters_by_metadata() {
             let Some(now) = self.task.from.stat(key).await? else { return Ok(done) };
             if !self.task.includes(&now) {

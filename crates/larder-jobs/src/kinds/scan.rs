@@ -36,7 +36,8 @@ impl FileWork for Scanner {
     }
 
     async fn process(&self, file: &Entry, step: Step<'_>) -> StepOutcome {
-        let (task, length) = (&self.task, file.status.length);
+        let task = &self.task;
+        let length = file.status.length;
         let result = if task.options.is_dry_run {
             Ok(task.estimate(file, &RequestEstimate::read(length)))
         } else {

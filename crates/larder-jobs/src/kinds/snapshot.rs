@@ -109,8 +109,8 @@ impl Kind for CreateSnapshot {
 #[async_trait]
 impl Operation for CreateSnapshot {
     async fn run(&self, context: &JobContext, progress: &Progress) -> Result<()> {
-        let (snapshots, Path { mount, key }) =
-            (context.snapshot_service()?, self.path.parse::<Path>()?);
+        let snapshots = context.snapshot_service()?;
+        let Path { mount, key } = self.path.parse::<Path>()?;
         let name = SnapshotName::new(&mount, &self.name)?;
         progress.checkpoint().await?;
         let info = match written_earlier(&snapshots, &name, progress).await? {
@@ -156,7 +156,8 @@ impl CreationObserver for JobObserver<'_> {
     }
 
     async fn set_owns_native_snapshot(&self, is_owner: bool) -> Result<()> {
-        let (store, id) = (&self.progress.job.store, self.context.job.id.clone());
+        let store = &self.progress.job.store;
+        let id = self.context.job.id.clone();
         store.unblock(move |store| store.set_owns_native_snapshot(&id, is_owner)).await
     }
 
@@ -196,7 +197,8 @@ fn name_lease_holder(error: Error, mount: &MountName, progress: &Progress) -> Er
     }
     let JobHandle { id: own, registry, .. } = &progress.job;
     let hint = |tracked: &TrackedJob| {
-        let (job, id) = (&tracked.job, &tracked.job.id);
+        let job = &tracked.job;
+        let id = &tracked.job.id;
         let keeps = matches!(job.work, JobKind::Snapshot { keep: true, .. });
         (keeps && id != own && job.places.contains_key(mount)).then(|| {
             match tracked.last_change.state {

@@ -105,7 +105,8 @@ impl Verifier {
         if differences.is_empty() {
             return Ok(());
         }
-        let (names, at) = (Attribute::list(&differences), self.to.name(""));
+        let names = Attribute::list(&differences);
+        let at = self.to.name("");
         Err(Error::corrupt(format!("attributes differ in {at}: {names}")))
     }
 }

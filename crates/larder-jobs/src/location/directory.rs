@@ -73,7 +73,8 @@ pub(crate) struct Entry {
 impl Entry {
     /// Returns the entry of a file that has not been looked up, and may not exist.
     pub(crate) fn unknown(key: String) -> Self {
-        let (version, modified) = (Version::unknown(), UnixMillis(0));
+        let version = Version::unknown();
+        let modified = UnixMillis(0);
         let status = FileStatus { length: 0, version, modified, attributes: None, execute_bits: 0 };
         Self { key, status }
     }
@@ -102,7 +103,8 @@ impl Location {
             let store = open(&config, &MountName::new("local")?, seams.clone())?;
             let directory = location[FILE.len()..].trim_matches('/');
             let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
-            let (with_file, view) = (!location.ends_with('/'), LocationView::default());
+            let with_file = !location.ends_with('/');
+            let view = LocationView::default();
             return Ok(Self::Local { store, prefix, with_file, view });
         }
         let mut directory: Path = location.parse()?;
@@ -112,7 +114,8 @@ impl Location {
         if with_file {
             directory.key = Key::new(&format!("{key}/"))?;
         }
-        let (filesystem, caller) = (Arc::clone(filesystem), caller.clone());
+        let filesystem = Arc::clone(filesystem);
+        let caller = caller.clone();
         Ok(Self::Mount {
             filesystem,
             caller,
@@ -305,10 +308,12 @@ impl Location {
 
     /// Creates the local directory for a marker, or marks it to be kept when empty.
     pub(crate) async fn make_directory(&self, marker: &Entry) -> Result<()> {
-        let (body, attributes) = (futures::stream::empty().boxed(), Attributes::default());
+        let body = futures::stream::empty().boxed();
+        let attributes = Attributes::default();
         match self {
             Self::Mount { filesystem, caller, .. } => {
-                let (path, only_if) = (self.path(&marker.key)?, None);
+                let path = self.path(&marker.key)?;
+                let only_if = None;
                 let request =
                     WriteRequest { path, length: 0, body, attributes, only_if, is_bulk: true };
                 filesystem.write(caller, request).await.map(drop)
@@ -397,7 +402,8 @@ impl Location {
         if listed.status.attributes.is_some() {
             return Ok(listed.status.clone());
         }
-        let (now, version) = (self.stat(&listed.key).await?, &listed.status.version);
+        let now = self.stat(&listed.key).await?;
+        let version = &listed.status.version;
         let now = now.filter(|Entry { status, .. }| {
             status.version == *version
                 || !version.is_known()

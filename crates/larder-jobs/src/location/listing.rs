@@ -76,7 +76,8 @@ impl Location {
         let location = self.clone();
         let first = Some((start, after.to_owned()));
         let pages = futures::stream::try_unfold(first, move |start| {
-            let (location, end) = (location.clone(), end.clone());
+            let location = location.clone();
+            let end = end.clone();
             async move {
                 let Some((start, after)) = start else { return Ok(None) };
                 let ListingPage { mut entries, next, .. } =
@@ -124,9 +125,11 @@ impl Location {
     }
 
     fn pages_below(&self, key: &str, max: u32) -> BoxStream<'static, Result<Entry>> {
-        let (location, directory) = (self.clone(), directory_of(key));
+        let location = self.clone();
+        let directory = directory_of(key);
         let pages = futures::stream::try_unfold(Some(ListStart::Beginning), move |start| {
-            let (location, directory) = (location.clone(), directory.clone());
+            let location = location.clone();
+            let directory = directory.clone();
             async move {
                 let Some(start) = start else { return Ok::<_, Error>(None) };
                 let ListingPage { entries, next, .. } =
@@ -139,7 +142,8 @@ impl Location {
 
     /// Returns one page of the keys that start with `within`.
     async fn list_below(&self, within: &str, start: &ListStart, max: u32) -> Result<ListingPage> {
-        let (root, prefix) = (self.prefix(), format!("{}{within}", self.prefix()));
+        let root = self.prefix();
+        let prefix = format!("{}{within}", self.prefix());
         let start = match start {
             ListStart::After(key) => ListStart::After(format!("{root}{key}")),
             start => start.clone(),
@@ -149,7 +153,9 @@ impl Location {
                 if !self.is_directory() =>
             {
                 let mount = directory.mount.clone();
-                let (delimiter, current, now) = (None, false, *now);
+                let delimiter = None;
+                let current = false;
+                let now = *now;
                 let request = ListRequest { mount, prefix, delimiter, start, max, current, now };
                 let page = filesystem.list(caller, request).await?.page;
                 let entries = page.entries.iter().map(|it| (it.key.clone(), it.status.clone()));
@@ -204,8 +210,9 @@ impl Location {
                 found => Ok(found.map_err(|error| JobError::new(self.name(&key), &error))),
             }
         });
-        let (mut lookups, mut entries, mut faults) =
-            (lookups.buffered(LOOKUPS_MAX), Vec::new(), Vec::new());
+        let mut lookups = lookups.buffered(LOOKUPS_MAX);
+        let mut entries = Vec::new();
+        let mut faults = Vec::new();
         while let Some(found) = lookups.try_next().await? {
             match found {
                 Ok(entry) => entries.push(entry),

@@ -74,7 +74,8 @@ impl Location {
         let (Some(top), Some(path)) = (self.local_path(""), self.local_path(key)) else {
             return LocalEntryKind::Nothing;
         };
-        let (key, hard_links) = (key.to_owned(), Arc::clone(&self.view().hard_links));
+        let key = key.to_owned();
+        let hard_links = Arc::clone(&self.view().hard_links);
         let look = move || {
             for (slash, _) in key.match_indices('/') {
                 let above = key[..slash].to_owned();

@@ -145,7 +145,8 @@ mod tests {
 
     fn entries(keys: &[&str]) -> Vec<Result<Entry>> {
         let entry = |key: &&str| {
-            let (version, modified) = (Version::new("v"), UnixMillis(0));
+            let version = Version::new("v");
+            let modified = UnixMillis(0);
             let status =
                 FileStatus { length: 1, version, modified, attributes: None, execute_bits: 0 };
             Ok(Entry { key: (*key).to_owned(), status })
@@ -180,7 +181,8 @@ mod tests {
                 conflict;
             Some((from?.key, is_source_directory, is_destination_directory, is_below_file))
         });
-        let (no, yes) = (Some(false), Some(true));
+        let no = Some(false);
+        let yes = Some(true);
         let expected = [
             ("a", no, yes, false),
             ("b", yes, no, false),

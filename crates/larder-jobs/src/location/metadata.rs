@@ -77,8 +77,8 @@ impl Location {
         let at_store = self.store_key(key)?;
         match self {
             Self::Mount { filesystem, caller, .. } => {
-                let (attributes, only_if) =
-                    (Some(attributes), Some(Precondition::Matches(version)));
+                let attributes = Some(attributes);
+                let only_if = Some(Precondition::Matches(version));
                 let copy = CopyRequest::new(self.path(key)?, self.path(key)?);
                 Ok(filesystem.copy(caller, CopyRequest { attributes, only_if, ..copy }).await?.copy)
             }

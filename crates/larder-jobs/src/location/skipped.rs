@@ -47,7 +47,8 @@ impl Location {
         };
         let omitted = page.omitted.iter().filter(|it| is_missed(&it.name, it.status.as_ref()));
         let mut names: BTreeSet<(&str, &str)> = omitted.map(|it| (it.why, &*it.name)).collect();
-        let (now, mut faults) = (self.skipped_names(), Vec::new());
+        let now = self.skipped_names();
+        let mut faults = Vec::new();
         for (why, (count, latest)) in &now {
             let count = count.saturating_sub(before.get(why).map_or(0, |(count, _)| *count));
             let new = latest.iter().take(usize::try_from(count).unwrap_or(usize::MAX));

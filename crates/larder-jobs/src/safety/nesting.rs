@@ -72,7 +72,8 @@ pub(crate) async fn refuse_nesting(
     destination: &Location,
     removes_extra: bool,
 ) -> Result<()> {
-    let (from, to) = (source.name(""), destination.name(""));
+    let from = source.name("");
+    let to = destination.name("");
     Err(Error::invalid(match nesting {
         Nesting::Inside => format!(
             "destination {to} is the same as or inside source {from}; choose another destination"

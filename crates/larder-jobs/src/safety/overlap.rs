@@ -111,7 +111,8 @@ impl OverlapGuard {
     async fn check_overlap(&self) -> Result<()> {
         let to = &self.to;
         let destroys = self.moves || self.removes_extra || self.backup.is_some();
-        let (from_uri, to_uri) = (self.task.from.uri(), to.uri());
+        let from_uri = self.task.from.uri();
+        let to_uri = to.uri();
         let looks_nested =
             from_uri != to_uri && (from_uri.starts_with(&to_uri) || to_uri.starts_with(&from_uri));
         let backup = self.backup.as_ref();
@@ -121,7 +122,8 @@ impl OverlapGuard {
         let (source, destination) = tokio::try_join!(self.source_side(), self.side(to))?;
         match self.nesting(source, &destination).await {
             Ok(Some(nesting)) => {
-                let (from, to) = (&source.location, &destination.location);
+                let from = &source.location;
+                let to = &destination.location;
                 refuse_nesting(&nesting, from, to, self.removes_extra).await?
             }
             // A non-destructive copy continues if the store rejects the scratch file.
@@ -290,7 +292,8 @@ impl Probe {
     ) -> Result<bool> {
         let [(first, _), (second, within)] = &self.directories;
         let unproven = |error: Error| {
-            let (one, other) = (first.name(&self.directories[0].1), second.name(within));
+            let one = first.name(&self.directories[0].1);
+            let other = second.name(within);
             Error::new(
                 error.kind(),
                 format!(

@@ -15,7 +15,8 @@ use crate::{
 
 /// Maps a local directory under the FUSE mount point to its `/mount/directory/` path.
 pub(crate) async fn mount_path_of(location: &str, context: &JobContext) -> Option<String> {
-    let (path, mountpoint) = (location.strip_prefix(FILE)?, context.mountpoint.as_ref()?);
+    let path = location.strip_prefix(FILE)?;
+    let mountpoint = context.mountpoint.as_ref()?;
     let path = canonicalize_existing(path.as_ref()).await;
     let below = path.strip_prefix(canonicalize_existing(&mountpoint.path).await).ok()?;
     let below = below.iter().fold(String::new(), |all, name| format!("{all}{}/", name.display()));

@@ -79,7 +79,9 @@ impl Filter {
         }
         let parsed = patterns().map(|text| Pattern::parse(text)).collect::<Result<Vec<_>>>()?;
         let (include, exclude) = parsed.split_at(options.include.len());
-        let (mut globs, mut rules, mut hits) = (Vec::new(), Vec::new(), PatternHits::default());
+        let mut globs = Vec::new();
+        let mut rules = Vec::new();
+        let mut hits = PatternHits::default();
         for (exclude, pattern) in exclude.iter().zip(include.len()..) {
             // Combined with an include pattern, a match-all exclude only means "exclude everything
             // else".
@@ -116,7 +118,8 @@ impl Filter {
     /// Returns what the job may do with the file at the relative `path`. Size and age filters are
     /// ignored without `status`.
     pub(crate) fn select(&self, path: &str, status: Option<&FileStatus>) -> Selection {
-        let (by_excludes, includes) = (self.by_excludes(path), self.include.matches(path));
+        let by_excludes = self.by_excludes(path);
+        let includes = self.include.matches(path);
         for &pattern in &includes {
             self.record(pattern, Hit::Matched);
             if by_excludes != Selection::Excluded {
@@ -192,7 +195,8 @@ fn glob_set(globs: Vec<Glob>) -> Result<GlobSet> {
 fn sizes(options: &JobOptions) -> Result<RangeInclusive<u64>> {
     let sizes = options.min_size.unwrap_or(0)..=options.max_size.unwrap_or(u64::MAX);
     if sizes.is_empty() {
-        let (least, most) = (ByteSize(*sizes.start()), ByteSize(*sizes.end()));
+        let least = ByteSize(*sizes.start());
+        let most = ByteSize(*sizes.end());
         return Err(Error::invalid(format!("no file can be at least {least} and at most {most}")));
     }
     Ok(sizes)
@@ -221,7 +225,8 @@ mod tests {
     const BEGAN: UnixMillis = UnixMillis(1_000_000_000);
 
     fn file(length: u64, age_seconds: i64) -> FileStatus {
-        let (version, modified) = (Version::new("v"), UnixMillis(BEGAN.0 - age_seconds * 1_000));
+        let version = Version::new("v");
+        let modified = UnixMillis(BEGAN.0 - age_seconds * 1_000);
         FileStatus { length, version, modified, attributes: None, execute_bits: 0 }
     }
 
@@ -339,8 +344,8 @@ mod tests {
             max_age_seconds: Some(20),
             ..JobOptions::default()
         };
-        let (sizes, ages) =
-            (Filter::new(&sizes, BEGAN, &[]).unwrap(), Filter::new(&ages, BEGAN, &[]).unwrap());
+        let sizes = Filter::new(&sizes, BEGAN, &[]).unwrap();
+        let ages = Filter::new(&ages, BEGAN, &[]).unwrap();
         for (value, expected) in [(9, false), (10, true), (20, true), (21, false)] {
             assert_eq!(sizes.includes("a", &file(value, 0)), expected, "{value} bytes");
             assert_eq!(ages.includes("a", &file(0, value as i64)), expected, "{value} seconds");

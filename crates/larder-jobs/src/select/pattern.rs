@@ -126,7 +126,9 @@ fn with_slashes(path: &str) -> String {
 /// globset does not support.
 fn expand_double_star(path: &str) -> String {
     let mut expanded = String::with_capacity(path.len());
-    let (mut letters, mut before, mut in_class) = (path.chars().peekable(), None, false);
+    let mut letters = path.chars().peekable();
+    let mut before = None;
+    let mut in_class = false;
     while let Some(letter) = letters.next() {
         if letter == '*' && !in_class && letters.peek() == Some(&'*') {
             while letters.next_if_eq(&'*').is_some() {}

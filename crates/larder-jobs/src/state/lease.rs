@@ -114,7 +114,8 @@ impl Leases {
 impl TrackedJob {
     /// Answers a poll. If the job is not over, this grants a lease to the instance `applicant`.
     pub(crate) fn answer_poll(&mut self, me: &Process, applicant: Option<u64>) -> LeaseReport {
-        let (now, is_over) = (me.clock.since_boot(), self.is_over());
+        let now = me.clock.since_boot();
+        let is_over = self.is_over();
         let grants = &mut self.leases.grants;
         grants.retain(|_, expiry| now < *expiry);
         grants.extend(applicant.filter(|_| !is_over).map(|it| (it, now + GRANT_DURATION)));
@@ -148,7 +149,8 @@ impl TrackedJob {
     /// Ends a job that is ending, if the poll shows that none of its leases can be live.
     pub(crate) fn try_end(&mut self, poll: &Poll, now: UnixMillis) -> Result<(), Obstacle> {
         self.merge_reports(poll);
-        let (number, reports) = (self.last_change.number, &poll.reports);
+        let number = self.last_change.number;
+        let reports = &poll.reports;
         let has_end = |it: &LeaseReport| it.state.number == number && it.state.target().has_ended();
         if self.last_change.ending.is_none() {
             return Err(Obstacle::State);

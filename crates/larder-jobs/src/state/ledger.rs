@@ -101,7 +101,8 @@ impl Ledger {
         end: Option<&str>,
     ) -> HashMap<String, VersionDigest> {
         let read = |opened: &LedgerDatabase| {
-            let (first, last) = (pair.key(after), pair.key(end.unwrap_or_default()));
+            let first = pair.key(after);
+            let last = pair.key(end.unwrap_or_default());
             let behind = LocationPair(pair.0.wrapping_add(1)).key("");
             let last = match end {
                 Some(_) => Bound::Included(last.as_slice()),
@@ -190,7 +191,8 @@ impl Ledger {
 }
 
 fn copy(from: &Path, to: &Path, keeps: impl Fn(LocationPair, &str) -> bool) -> heed::Result<()> {
-    let (old, new) = (open(from)?, open(to)?);
+    let old = open(from)?;
+    let new = open(to)?;
     let reading = old.env.read_txn()?;
     let mut entries = old.files.iter(&reading)?.peekable();
     while entries.peek().is_some() {
@@ -250,7 +252,8 @@ mod tests {
     fn prune_only_removes_missing_keys_in_range() {
         let directory = tempfile::tempdir().expect("a scratch directory");
         let ledger = Ledger::new(directory.path().join("ledger"));
-        let (one, other) = (LocationPair::of("/a/", "/b/"), LocationPair::of("/b/", "/a/"));
+        let one = LocationPair::of("/a/", "/b/");
+        let other = LocationPair::of("/b/", "/a/");
         let many = (0..2 * BATCH_MAX).map(|at| format!("l{at}"));
         let keys = ["k", "m", "n"].map(str::to_owned).into_iter().chain(many);
         let files: Vec<_> = keys.map(|key| (key, VersionDigest::default())).collect();
@@ -267,7 +270,8 @@ mod tests {
     fn each_location_pair_has_its_own_sorted_entries() {
         let directory = tempfile::tempdir().expect("a scratch directory");
         let ledger = Ledger::new(directory.path().join("ledger"));
-        let (one, other) = (LocationPair::of("/a/", "/b/"), LocationPair::of("/b/", "/a/"));
+        let one = LocationPair::of("/a/", "/b/");
+        let other = LocationPair::of("/b/", "/a/");
         let digest = |text: &str| {
             let version = Version::new(format!("v{text}"));
             super::version_digest(&version, &version).expect("both versions are known")

@@ -98,7 +98,8 @@ impl Pins {
         filesystem: &Arc<Filesystem>,
     ) -> Result<Arc<Self>> {
         let map = ReplicatedMap::open(MAP, state.join(MAP), filesystem.clock().clone())?;
-        let (filesystem, replicator) = (Arc::clone(filesystem), OnceLock::new());
+        let filesystem = Arc::clone(filesystem);
+        let replicator = OnceLock::new();
         let this = Arc::new(Self { id, map, filesystem, replicator, applied: Default::default() });
         let weak = Arc::downgrade(&this);
         this.map.set_applier(move || {
@@ -166,7 +167,8 @@ impl Pins {
         let describe = |pin: Pin| {
             let zones = pin.zones().to_vec();
             let Pin { directory, snapshot, until, reload, bytes, .. } = pin;
-            let (path, is_table) = (directory.to_string(), snapshot.is_some());
+            let path = directory.to_string();
+            let is_table = snapshot.is_some();
             (PinReport { path, is_table, bytes, until, zones }, reload)
         };
         self.pins().into_values().filter(Pin::is_held).map(describe).collect()
@@ -212,7 +214,8 @@ impl Pins {
         let overlaps = |rule: &RuleReport| {
             rule.path.parse().map_or(true, |it| is_within(path, &it) || is_within(&it, path))
         };
-        let (now, mut keys) = (self.filesystem.clock().now(), Vec::new());
+        let now = self.filesystem.clock().now();
+        let mut keys = Vec::new();
         for rule in self.rules().into_iter().filter(|it| it.freshness.is_some() && overlaps(it)) {
             let key = key_of(&rule.path);
             let renewed = RuleReport { freshness_since: Some(now), ..rule };
@@ -258,7 +261,8 @@ impl Pins {
 
     /// Keeps the worker's pins in line with the map and with `peers`, until the future is dropped.
     pub(crate) async fn run(&self, peers: impl Fn() -> Vec<WorkerId>) {
-        let (mut changes, mut applied_with) = (self.map.changes(), None);
+        let mut changes = self.map.changes();
+        let mut applied_with = None;
         loop {
             if let Err(error) = self.apply().await {
                 tracing::warn!(%error, "failed to apply pins and rules");
@@ -321,7 +325,8 @@ impl Pins {
 
     async fn apply(&self) -> Result<()> {
         let mut applied = self.applied.lock().await;
-        let (pins, now) = (self.pins(), self.filesystem.clock().elapsed());
+        let pins = self.pins();
+        let now = self.filesystem.clock().elapsed();
         let AppliedPins { tables, changed, .. } = &mut *applied;
         let removed = tables.extract_if(.., |key, _| !pins.contains_key(key));
         changed.extend(removed.flat_map(|(_, it)| it.directories()));

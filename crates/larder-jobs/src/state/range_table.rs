@@ -133,7 +133,8 @@ impl RangeTable {
     /// Returns the files and bytes found in a round, and its combined counters.
     pub(crate) fn totals(&self, round: u8) -> (u64, u64, JobCounters) {
         let mut counters = JobCounters::default();
-        let (mut files, mut bytes) = (0, 0);
+        let mut files = 0;
+        let mut bytes = 0;
         for range in self.in_round(round) {
             files += range.files;
             bytes += range.bytes;
@@ -271,7 +272,8 @@ mod tests {
             for at in (1..numbers.len()).rev() {
                 numbers.swap(at, usize::try_from(random.below(at as u64 + 1)).unwrap());
             }
-            let (mut one, mut other) = (RangeTable::default(), RangeTable::default());
+            let mut one = RangeTable::default();
+            let mut other = RangeTable::default();
             for (at, number) in numbers.iter().enumerate() {
                 one.merge(range(*number, true));
                 if at % 3 == 0 {

@@ -21,7 +21,8 @@ impl RateEstimator {
     }
 
     pub(crate) fn rate(&self, report: &JobReport) -> Option<JobRate> {
-        let (first, last) = (self.0.front()?, self.0.back()?);
+        let first = self.0.front()?;
+        let last = self.0.back()?;
         let seconds = last.0.saturating_sub(first.0).as_secs_f64();
         if seconds == 0.0 || report.state != JobState::Running {
             return None;

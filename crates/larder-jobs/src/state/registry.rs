@@ -260,7 +260,8 @@ impl JobRegistry {
         let ended = jobs.iter().filter(|(_, tracked)| tracked.last_change.state.has_ended());
         let mut ended: Vec<&TrackedJob> = ended.map(|(_, tracked)| tracked).collect();
         ended.sort_by_key(|tracked| std::cmp::Reverse(tracked.last_change.at));
-        let (mut counts, mut old) = (BTreeMap::new(), Vec::new());
+        let mut counts = BTreeMap::new();
+        let mut old = Vec::new();
         for TrackedJob { job, .. } in ended {
             let count = counts.entry((&job.schedule, is_frequent(job))).or_insert(0);
             *count += 1;

@@ -29,7 +29,8 @@ impl Schedules {
     pub(crate) fn start_failed(&self, key: &str, work: &JobKind, error: &Error, now: UnixMillis) {
         let failures = &mut self.0.lock().start_failures;
         let since = failures.get(key).map_or(now, |failure| failure.since);
-        let (what, why) = (work.to_string(), error.to_string());
+        let what = work.to_string();
+        let why = error.to_string();
         let failure = JobFailure { id: None, is_scheduled: true, what, why, since };
         failures.insert(key.to_owned(), failure);
     }

@@ -53,7 +53,8 @@ impl JobStore {
     /// Writes every job that has changed. The writes stay ordered even if the future is dropped.
     /// A job that fails to be written is written by the next call.
     pub(crate) async fn write_changed(self: &Arc<Self>, registry: &Arc<JobRegistry>) -> Result<()> {
-        let (store, registry) = (Arc::clone(self), Arc::clone(registry));
+        let store = Arc::clone(self);
+        let registry = Arc::clone(registry);
         let write_all = move |store: &Self| {
             let mut result = Ok(());
             for update in registry.take_dirty() {
@@ -139,7 +140,8 @@ impl JobStore {
 
     /// Reads a part of a serialized file list, from a byte offset to the end of a character.
     pub(crate) fn read_file_list_part(&self, id: &str, offset: u64) -> Result<String> {
-        let (path, mut bytes) = (self.file_list_path(id), Vec::new());
+        let path = self.file_list_path(id);
+        let mut bytes = Vec::new();
         let read = File::open(&path).and_then(|mut file| {
             file.seek(SeekFrom::Start(offset))?;
             file.take(LIST_PART_MAX).read_to_end(&mut bytes)

@@ -77,7 +77,8 @@ impl TrackedJob {
 
     /// Returns the job and its last state change as an update with these ranges.
     pub(crate) fn update_with(&self, ranges: Vec<KeyRange>) -> JobUpdate {
-        let (job, state_change) = (self.job.clone(), self.last_change.clone());
+        let job = self.job.clone();
+        let state_change = self.last_change.clone();
         JobUpdate { job, state_change, ranges, asked_by: None }
     }
 

@@ -70,7 +70,8 @@ impl Task {
         let names = job.work.command_line().1.into_iter();
         let locations = names.map(|name| context.open(name)).collect::<Result<Vec<_>>>()?;
         let roots: Vec<String> = locations.iter().flat_map(|it| [it.name(""), it.uri()]).collect();
-        let (options, clock) = (job.options.clone(), filesystem.clock().clone());
+        let options = job.options.clone();
+        let clock = filesystem.clock().clone();
         let filter = Arc::new(Filter::new(&options, job.began, &roots)?);
         let view = LocationView {
             symlinks: if options.links { Symlinks::Keep } else { Symlinks::Follow },
@@ -114,8 +115,8 @@ impl Task {
             let Some(file_list) = &self.file_list else {
                 return location.entries(after, end.clone());
             };
-            let (location, keys) =
-                (location.clone(), file_list.between(after, end.as_deref()).to_vec());
+            let location = location.clone();
+            let keys = file_list.between(after, end.as_deref()).to_vec();
             if self.skips_lookups {
                 return stream::iter(keys).map(|key| Ok(Entry::unknown(key))).boxed();
             }

@@ -47,8 +47,9 @@ impl StepOutcome {
     }
 
     pub(crate) fn failed(fault: JobError) -> Self {
-        let (path, why, mut counters) =
-            (fault.path.clone(), Some(fault.why.clone()), JobCounters::default());
+        let path = fault.path.clone();
+        let why = Some(fault.why.clone());
+        let mut counters = JobCounters::default();
         counters.fail(fault);
         let line = FileResult { mark: ResultCode::Failed, path, length: 0, why };
         Self { counters, line: Some(line), ledger_entry: None }
@@ -58,7 +59,8 @@ impl StepOutcome {
     pub(crate) fn extra(to: &Location, extra: &Entry) -> Self {
         let counters =
             JobCounters { extra_files: 1, destination_files: 1, ..JobCounters::default() };
-        let (path, length) = (to.name(&extra.key), extra.status.length);
+        let path = to.name(&extra.key);
+        let length = extra.status.length;
         let line = FileResult { mark: ResultCode::Extra, path, length, why: None };
         Self { counters, line: Some(line), ledger_entry: None }
     }
@@ -72,7 +74,8 @@ impl Task {
         step: Step<'_>,
         result: Result<JobCounters>,
     ) -> StepOutcome {
-        let (path, length) = (self.from.name(&file.key), file.status.length);
+        let path = self.from.name(&file.key);
+        let length = file.status.length;
         let fault = result.as_ref().err().map(|error| JobError::new(&path, error));
         let mut counters = result.unwrap_or_default();
         if counters.excluded_files + counters.deferred_files > 0 {

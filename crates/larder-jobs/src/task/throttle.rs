@@ -100,7 +100,8 @@ mod tests {
         let pace = throttle(2 * STEP, &clock);
         let read = |letter: u8| {
             let chunk = Bytes::from(vec![letter; 4 * STEP as usize]);
-            let (version, modified) = (Version::new("v"), UnixMillis(0));
+            let version = Version::new("v");
+            let modified = UnixMillis(0);
             let status = FileStatus {
                 length: chunk.len() as u64,
                 version,
@@ -137,7 +138,8 @@ mod tests {
     #[tokio::test]
     async fn in_flight_files_are_capped_by_the_limit() {
         let pace = throttle(3 * STEP, &Clock::manual(UnixMillis(0)));
-        let (small, large) = (pace.acquire(0).await, pace.acquire(2 * STEP).await);
+        let small = pace.acquire(0).await;
+        let large = pace.acquire(2 * STEP).await;
         assert_eq!(pace.steps.available_permits(), 0);
         drop((small, large));
         let _largest = pace.acquire(1 << 40).await;

@@ -57,7 +57,8 @@ impl Comparison {
 
 impl Carrier {
     pub(crate) fn new(task: &Task) -> Result<Self> {
-        let (to, options) = (task.destination()?.clone(), &task.options);
+        let to = task.destination()?.clone();
+        let options = &task.options;
         let mut route = Route::between(&task.from.store_profile()?, &to.store_profile()?);
         route.with_tags = options.with_tags;
         route.with_storage_class = options.with_storage_class;
@@ -77,7 +78,8 @@ impl Carrier {
     }
 
     async fn look_up_with(&self, from: &Entry, reports_acl: bool) -> Result<Attributes> {
-        let (source, route) = (&self.task.from, &self.route);
+        let source = &self.task.from;
+        let route = &self.route;
         if source.is_directory() && (from.is_marker() || from.status.is_link()) {
             return Ok(Attributes::default());
         }
@@ -144,8 +146,8 @@ impl Carrier {
         }
         let found = self.look_up_with(from, self.moves()).await?;
         let carried = self.plan(&from.key, &from.status, &found).await?;
-        let (found, name) =
-            (self.attributes_of_copy(copy, &carried).await?, self.to.name(&copy.key));
+        let found = self.attributes_of_copy(copy, &carried).await?;
+        let name = self.to.name(&copy.key);
         let mut missing = carried.missing_in(&found);
         // Lifecycle rules change the class of a mirror, so only a move or a restore insists on it.
         let class = carried.attributes.storage_class.as_deref().unwrap_or_default();
@@ -188,8 +190,8 @@ impl Carrier {
     /// Returns the attributes of `copy`, with those that cost a lookup if it should have them.
     async fn attributes_of_copy(&self, copy: &Entry, carried: &Carried) -> Result<Attributes> {
         let [tags, acl] = [Attribute::Tags, Attribute::Acl].map(|it| carried.attributes.has(it));
-        let (key, lookups) =
-            (self.to.store_key(&copy.key)?, Lookups { tags, acl, ..Lookups::default() });
+        let key = self.to.store_key(&copy.key)?;
+        let lookups = Lookups { tags, acl, ..Lookups::default() };
         let mut attributes = attributes_of(&copy.status);
         attributes.absorb(&self.to.look_up_attributes(key, None, lookups).await?);
         Ok(attributes)

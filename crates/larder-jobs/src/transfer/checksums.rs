@@ -118,7 +118,8 @@ mod tests {
     fn file(tag: &str, name: &str, value: &str) -> FileStatus {
         let passed_on = vec![(format!("x-amz-{name}"), value.to_owned())];
         let attributes = Some(Box::new(Attributes { passed_on, ..Attributes::default() }));
-        let (version, modified) = (Version::new(tag), UnixMillis(0));
+        let version = Version::new(tag);
+        let modified = UnixMillis(0);
         FileStatus { length: 9, version, modified, attributes, execute_bits: 0 }
     }
 

@@ -62,7 +62,8 @@ async fn compare_size_and_type<'a>(
 ) -> Result<&'a Entry> {
     let at = to.name("");
     let Some(copy) = copy else { return Err(Error::corrupt(format!("file is missing in {at}"))) };
-    let (length, other) = (file.status.length, copy.status.length);
+    let length = file.status.length;
+    let other = copy.status.length;
     if length != other {
         return Err(Error::corrupt(format!("size differs: {length} bytes, but {other} in {at}")));
     }
@@ -107,10 +108,12 @@ pub(crate) async fn same_ends(
     to: &Location,
     copy: &Entry,
 ) -> Result<bool> {
-    let (_permit, length) = (task.acquire_permit().await, file.status.length);
+    let _permit = task.acquire_permit().await;
+    let length = file.status.length;
     for start in [0, length.saturating_sub(SAMPLE)] {
         let range = ByteRange::new(start, length.min(start + SAMPLE));
-        let (one, other) = (task.from.read_part(file, range), to.read_part(copy, range));
+        let one = task.from.read_part(file, range);
+        let other = to.read_part(copy, range);
         let (one, other) = tokio::try_join!(hash(task, one), hash(task, other))?;
         if one != other {
             return Ok(false);
@@ -125,7 +128,8 @@ fn counted_if_only_read(task: &Task, file: FetchReply) -> FetchReply {
 }
 
 async fn hash(task: &Task, read: impl Future<Output = Result<FetchReply>>) -> Result<u128> {
-    let (mut body, mut hash) = (task.throttled(read.await?).body, Box::new(Xxh3::new()));
+    let mut body = task.throttled(read.await?).body;
+    let mut hash = Box::new(Xxh3::new());
     while let Some(bytes) = body.try_next().await? {
         hash.update(&bytes);
     }

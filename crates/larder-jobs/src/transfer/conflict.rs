@@ -236,7 +236,8 @@ impl Copier {
     /// Removes a tree of empty directories. Returns `false` if it contains anything else.
     async fn remove_empty_tree(&self, to: &Location, key: &str) -> Result<bool> {
         let directory = directory_of(key);
-        let (mut below, mut markers) = (to.below(key), Vec::new());
+        let mut below = to.below(key);
+        let mut markers = Vec::new();
         while let Some(entry) = below.try_next().await? {
             if !entry.is_marker() || key.is_empty() {
                 return Ok(false);

@@ -81,7 +81,8 @@ pub(crate) struct CopyTarget<'a> {
 impl Copier {
     /// Creates the copier for a task that has a destination.
     pub(crate) fn new(task: Task, spec: &CopySpec, backup: Option<Self>) -> Result<Self> {
-        let (to, options) = (task.destination()?.clone(), &task.options);
+        let to = task.destination()?.clone();
+        let options = &task.options;
         let backup_directory = backup.as_ref().map(|backup| backup.to.clone());
         Ok(Self {
             moves: spec.moves,

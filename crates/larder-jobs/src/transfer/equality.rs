@@ -238,15 +238,17 @@ mod tests {
     const OTHER_SUM: &str = "0e107d9d372bb6826bd81d3542a419d6";
 
     fn file(length: u64, version: &str, modified: i64) -> FileStatus {
-        let (version, modified) = (Version::new(version), UnixMillis(modified));
+        let version = Version::new(version);
+        let modified = UnixMillis(modified);
         FileStatus { length, version, modified, attributes: None, execute_bits: 0 }
     }
 
     #[test]
     fn listings_match_by_length_ledger_and_checksum_but_not_date() {
-        let (sync, source) = (MatchPolicy { by_date: true, chosen: None }, file(5, SUM, 100_000));
-        let (copy, by) =
-            (MatchPolicy { by_date: false, ..sync }, |it| MatchPolicy { chosen: Some(it), ..sync });
+        let sync = MatchPolicy { by_date: true, chosen: None };
+        let source = file(5, SUM, 100_000);
+        let copy = MatchPolicy { by_date: false, ..sync };
+        let by = |it| MatchPolicy { chosen: Some(it), ..sync };
         let noted = version_digest(&source.version, &Version::new("noted"));
         for (policy, to, known, expected) in [
             (sync, file(6, SUM, 200_000), None, Some(Differs)),

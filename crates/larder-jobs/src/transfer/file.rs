@@ -210,7 +210,8 @@ impl Copier {
 
     /// Returns what a dry run counts for copying or moving a file.
     fn estimate_copy(&self, from: &Entry, to: &Location) -> JobCounters {
-        let (length, mut source) = (from.status.length, self.estimate_move());
+        let length = from.status.length;
+        let mut source = self.estimate_move();
         let destination = if self.task.from.is_in_store_of(to) {
             // A server-side copy first stats both sides.
             source.cheap += 1;

@@ -64,7 +64,8 @@ impl Copier {
             CopyTarget { location: &directory, key: &key, existing: None, uploads: None, ..to };
         let status = self.send_directly(staged, from).await?;
         let rename = async {
-            let (now, before) = (to.location.stat(to.key).await?, to.existing);
+            let now = to.location.stat(to.key).await?;
+            let before = to.existing;
             if now
                 .zip(before)
                 .is_some_and(|(now, it)| !to.location.is_unchanged(&it.status, &now.status))

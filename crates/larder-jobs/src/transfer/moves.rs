@@ -63,8 +63,8 @@ impl Copier {
             } else {
                 Ok(false)
             };
-        let (mut counters, kept) =
-            (JobCounters::default(), |it: Error| it.context("source was not removed"));
+        let mut counters = JobCounters::default();
+        let kept = |it: Error| it.context("source was not removed");
         if !is_copied.map_err(kept)? {
             return Ok(counters);
         }

@@ -55,7 +55,8 @@ impl Copier {
         from: &Entry,
         uploads: &UploadTracker,
     ) -> Result<FileStatus> {
-        let (target, CopyTarget { location: to, existing, .. }) = (to, to);
+        let target = to;
+        let CopyTarget { location: to, existing, .. } = to;
         let Location::Mount { filesystem, caller, .. } = to else {
             return Err(Error::internal("local directories do not support multipart uploads"));
         };
@@ -64,7 +65,8 @@ impl Copier {
         let found =
             self.carrier.look_up(&Entry { key: key.to_owned(), status: status.clone() }).await?;
         let attributes = self.plan(target, &status, &found).await?;
-        let (version, length) = (&status.version, status.length);
+        let version = &status.version;
+        let length = status.length;
         if let Some(old) = uploads.get(key).filter(|upload| upload.version != *version) {
             to.abort_upload(old).await;
             uploads.put(key, None);
@@ -104,9 +106,13 @@ impl Copier {
     }
 
     fn read_part(&self, from: &Entry, uploads: &UploadTracker) -> ReadPart {
-        let (task, from, job) = (self.task.clone(), from.clone(), uploads.job.clone());
+        let task = self.task.clone();
+        let from = from.clone();
+        let job = uploads.job.clone();
         Arc::new(move |range| {
-            let (task, from, job) = (task.clone(), from.clone(), job.clone());
+            let task = task.clone();
+            let from = from.clone();
+            let job = job.clone();
             let read = async move {
                 job.wait_until_running(task.window).await;
                 let part = task.from.read_part(&from, range).await?;
@@ -119,9 +125,13 @@ impl Copier {
 
 /// Returns a callback that records a file's upload and completes once it is persisted.
 fn upload_recorder(uploads: &UploadTracker, from: &Entry) -> RecordUploadId {
-    let (uploads, key, version) = (uploads.clone(), from.key.clone(), from.status.version.clone());
+    let uploads = uploads.clone();
+    let key = from.key.clone();
+    let version = from.status.version.clone();
     Arc::new(move |name| -> BoxFuture<'static, Result<()>> {
-        let (uploads, key, version) = (uploads.clone(), key.clone(), version.clone());
+        let uploads = uploads.clone();
+        let key = key.clone();
+        let version = version.clone();
         async move {
             uploads.put(&key.clone(), Some(Upload { key, version, name, copy: None }));
             // The upload does not depend on it; only resuming after a crash does.

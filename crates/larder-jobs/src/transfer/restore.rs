@@ -81,7 +81,8 @@ impl Copier {
             let attributes = it.attributes.as_deref();
             attributes.is_some_and(|it| PosixMetadata::from_attributes(it).modified.is_some())
         };
-        let (mode, gained_date) = (permissions(&then), has_date(&now) && !has_date(&then));
+        let mode = permissions(&then);
+        let gained_date = has_date(&now) && !has_date(&then);
         if !gained_date && (mode.is_none() || mode == permissions(&now)) {
             return Ok(());
         }

@@ -109,7 +109,8 @@ mod tests {
     use super::*;
 
     fn uri(storage_type: &str, text: &str) -> Result<Option<String>, String> {
-        let (storage_type, path_or_inline_dv) = (storage_type.into(), text.into());
+        let storage_type = storage_type.into();
+        let path_or_inline_dv = text.into();
         DeletionVector { storage_type, path_or_inline_dv, offset: None }.uri()
     }
 

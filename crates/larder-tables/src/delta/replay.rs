@@ -79,7 +79,8 @@ impl TableState {
             metadata.configuration.as_ref().and_then(|it| it.get("delta.columnMapping.mode"));
         let mode = mode.cloned().flatten().unwrap_or_default().to_ascii_lowercase();
         let column = |field: &Value| {
-            let (name, mapping) = (field["name"].as_str()?, &field["metadata"]);
+            let name = field["name"].as_str()?;
+            let mapping = &field["metadata"];
             let physical = mapping["delta.columnMapping.physicalName"].as_str();
             let physical = physical.filter(|_| mode == "name" || mode == "id").unwrap_or(name);
             let field_id = mapping["delta.columnMapping.id"].as_i64().filter(|_| mode == "id");
@@ -95,7 +96,8 @@ impl TableState {
         self,
         locations: &Locations,
     ) -> Result<(Vec<TableFile>, Vec<TableFile>)> {
-        let (mut data, mut vectors) = (Vec::new(), Vec::new());
+        let mut data = Vec::new();
+        let mut vectors = Vec::new();
         for ((uri, vector), length) in self.files {
             data.push(TableFile { path: locations.path(&uri)?, length });
             if let Some(uri) = vector.map_or(Ok(None), |it| it.uri()).map_err(Error::corrupt)? {

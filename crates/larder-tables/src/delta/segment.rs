@@ -44,7 +44,8 @@ impl LogSegment {
     }
 
     fn select(files: Vec<Path>, limit: Option<u64>) -> Result<Option<Self>, String> {
-        let (mut commits, mut others) = (BTreeMap::new(), Vec::new());
+        let mut commits = BTreeMap::new();
+        let mut others = Vec::new();
         // The parts that are present, by version, number of parts and unique name.
         let mut checkpoints: BTreeMap<(u64, usize, String), Vec<Path>> = BTreeMap::new();
         for path in files {
@@ -124,7 +125,9 @@ mod tests {
             (5, "json.tmp"),
         ];
         let files = paths(&[&parts[..], &commits, &rest].concat());
-        let (checkpoint, commits, others) = (paths(&parts), paths(&commits), paths(&[(2, "json")]));
+        let checkpoint = paths(&parts);
+        let commits = paths(&commits);
+        let others = paths(&[(2, "json")]);
         let expected = LogSegment { version: 4, checkpoint, commits, others };
         assert_eq!(LogSegment::select(files.clone(), None), Ok(Some(expected)));
         assert_eq!(LogSegment::select(files, Some(3)).unwrap().unwrap().version, 3);

@@ -105,7 +105,8 @@ impl World {
         let random = Random::seeded(seed);
         let count = [1, 2, 3, 3, 3, 3, 4, 5][random.below(8) as usize];
         let ids = (0..count).map(|id| Voter { node: WorkerId(id), instance: random.next() });
-        let (ids, mut job) = (ids.collect::<Vec<_>>(), new_job());
+        let ids = ids.collect::<Vec<_>>();
+        let mut job = new_job();
         // The last node sometimes works without being a voter.
         job.job.voters = ids[..ids.len() - usize::from(count > 3 && random.below(2) == 0)].to_vec();
         let mut disk = Disk::default();
@@ -181,7 +182,8 @@ impl World {
     }
 
     fn step(&mut self, at: usize) -> Result<(), String> {
-        let (count, tick) = (self.machines.len() as u64, self.tick);
+        let count = self.machines.len() as u64;
+        let tick = self.tick;
         let node = &mut self.machines[at].node;
         // A process that wakes goes on with its work before it reads its messages.
         let request = node.step(3 + self.random.below(5));
@@ -234,7 +236,8 @@ impl World {
     }
 
     fn inject_fault(&mut self, at: usize) {
-        let (machine, random) = (&mut self.machines[at], &self.random);
+        let machine = &mut self.machines[at];
+        let random = &self.random;
         let until = self.tick + random.below(120);
         let Some(event) = self.events.get(random.below(1_000) as usize) else { return };
         let is_spared = self.victim.is_some_and(|it| it != at) && random.below(10) > 0;
@@ -296,8 +299,8 @@ impl World {
     /// Restores a backup, unless a majority of the voters would then lack something that this
     /// machine had saved. No protocol survives that.
     fn restore(&mut self, at: usize) {
-        let (latest, backup) =
-            (self.machines[at].node.disk.latest, self.machines[at].backup.clone());
+        let latest = self.machines[at].node.disk.latest;
+        let backup = self.machines[at].backup.clone();
         let Some(voters) = backup.job.as_ref().map(|it| it.job.voters.len()) else { return };
         let others = self.machines[..voters].iter().enumerate().filter(|(other, _)| *other != at);
         let informed = others.filter(|(_, it)| it.node.disk.latest >= latest).count();

@@ -136,8 +136,9 @@ impl Node {
                 tracked.set_state(JobState::Done, None, self.me.clock.now());
             } else if self.fence.is_some() {
                 self.work.plan(tracked, range_length);
-                let (number, fence, from) =
-                    (tracked.last_change.number, self.fence.clone(), self.me.id);
+                let number = tracked.last_change.number;
+                let fence = self.fence.clone();
+                let from = self.me.id;
                 self.prepared =
                     self.work.next_key(tracked).map(|key| Request { key, number, fence, from });
             }
@@ -231,12 +232,14 @@ impl Node {
         let reports = self.answer_poll(applicant).into_iter().collect();
         self.poll = Some((Poll { began, voters, reports }, applicant.is_some()));
         self.next_poll = began + POLL_INTERVAL;
-        let (update, from) = (Arc::new(update), self.me.id);
+        let update = Arc::new(update);
+        let from = self.me.id;
         self.outbox.push((None, Message::Poll { update, from, began, applicant }));
     }
 
     fn finish_poll(&mut self) {
-        let (me, count) = (&self.me, self.nodes as usize);
+        let me = &self.me;
+        let count = self.nodes as usize;
         if me.clock.since_boot() < self.slow_until {
             return;
         }

@@ -44,12 +44,15 @@ impl Node {
 /// Injects faults for `fault_steps` steps, then runs the job to completion. Returns how often each
 /// key was processed.
 fn run(seed: u64, fault_steps: u32) -> Vec<u32> {
-    let (random, job) = (Random::seeded(seed), new_job());
+    let random = Random::seeded(seed);
+    let job = new_job();
     let mut nodes: Vec<Node> =
         (0..NODES).map(|id| Node::start(WorkerId(id), job.clone())).collect();
-    let (mut done, mut late) = (vec![0; KEYS as usize], Vec::new());
+    let mut done = vec![0; KEYS as usize];
+    let mut late = Vec::new();
     for step in 0..fault_steps + 20_000 {
-        let (at, injects_faults) = (random.below(NODES) as usize, step < fault_steps);
+        let at = random.below(NODES) as usize;
+        let injects_faults = step < fault_steps;
         let node = &mut nodes[at];
         match random.below(60) {
             _ if !injects_faults => node.work.live_nodes = (0..NODES).map(WorkerId).collect(),

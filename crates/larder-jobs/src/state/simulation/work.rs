@@ -45,8 +45,8 @@ impl Work {
         let Coverage::Key(after) = tracked.table.coverage(0, false) else { return };
         if self.live_nodes[0] == self.id {
             let end = after.parse().unwrap_or(0) + length;
-            let (end, number) =
-                ((end < self.keys).then(|| format!("{end:04}")), tracked.table.next_number(0));
+            let end = (end < self.keys).then(|| format!("{end:04}"));
+            let number = tracked.table.next_number(0);
             tracked.publish(KeyRange { after, end, number, ..KeyRange::default() });
         }
     }
