@@ -183,7 +183,8 @@ fn view_of(overrides: &Overrides, config: &Config) -> Result<View> {
 }
 
 pub(crate) fn check_ports(config: &Config) -> Result<()> {
-    let (s3, http) = (config.s3.listen.0, config.http.listen.0);
+    let s3 = config.s3.listen.0;
+    let http = config.http.listen.0;
     if s3 == http && s3.port() != 0 {
         return Err(Error::invalid(format!(
             "s3.listen and http.listen are both {s3}; use a different port for each"

@@ -91,7 +91,8 @@ impl StateDirectory {
         if let Some(id) = read_worker_id(&self.directory)? {
             return Ok(id);
         }
-        let (path, mut bytes) = (self.path(WORKER_ID), [0; 8]);
+        let path = self.path(WORKER_ID);
+        let mut bytes = [0; 8];
         random_bytes(&mut bytes)?;
         let id = WorkerId(u64::from_be_bytes(bytes));
         write_private(&path, &format!("{id}\n")).map_err(|error| unusable(&path, error))?;

@@ -76,7 +76,8 @@ impl MachineDirectory {
         if self.is_redirected() {
             return None;
         }
-        let (record, this) = (self.with_suffix(".machine"), Machine::this());
+        let record = self.with_suffix(".machine");
+        let this = Machine::this();
         if record.symlink_metadata().is_err() {
             // Releases up to 0.4.0 record no owner.
             if lock_holder(&self.usual).is_some_and(|pid| !is_alive(pid)) {

@@ -24,7 +24,8 @@ struct WorkerAdvice<'a> {
 
 pub(super) async fn run(state: &Path, format: Format) -> CliResult {
     for report in &server::status(state).await?.workers {
-        let (worker, advice) = (report.id.as_str(), &report.advice);
+        let worker = report.id.as_str();
+        let advice = &report.advice;
         format.print(&WorkerAdvice { worker, advice }, &text(worker, advice))?;
     }
     Ok(())

@@ -35,7 +35,8 @@ pub(super) async fn run_batch<T, F>(
 where
     F: Future<Output = (String, CliResult<u64>)>,
 {
-    let (bar, clock) = (display::progress_bar(format), Clock::system());
+    let bar = display::progress_bar(format);
+    let clock = Clock::system();
     let started = clock.elapsed();
     let steps = items.map(|item| {
         let step = item.map(|item| step(item, bar.clone()));
@@ -48,7 +49,10 @@ where
         }
     });
     let mut steps = std::pin::pin!(steps.buffer_unordered(CONCURRENCY));
-    let (mut files, mut bytes, mut failed, mut first) = (0_u64, 0, 0_u64, None);
+    let mut files = 0_u64;
+    let mut bytes = 0;
+    let mut failed = 0_u64;
+    let mut first = None;
     let mut printer = BestEffortOutput::default();
     while let Some(done) = steps.next().await {
         match done {

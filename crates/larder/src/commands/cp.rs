@@ -57,12 +57,13 @@ pub(super) async fn copy(
 ) -> CliResult {
     let Copy { from, to, recursive, detach, choose } = options;
     let name = from.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    let (prefix, to) =
-        (path_or_prefix(from, *recursive)?, path_or_prefix(&target(to, name), *recursive)?);
+    let prefix = path_or_prefix(from, *recursive)?;
+    let to = path_or_prefix(&target(to, name), *recursive)?;
     if *recursive {
         let moves = source == SourceAction::Remove;
         let work = JobKind::Copy(CopyAll { from: prefix, to, moves, ..CopyAll::default() });
-        let (seen, missing) = (None, &no_files_message(from));
+        let seen = None;
+        let missing = &no_files_message(from);
         let detach = *detach;
         return JobSubmission { state, work, seen, choose, missing, detach, format }.run().await;
     }
@@ -118,7 +119,8 @@ pub(super) async fn copy_by_job(
     let kind = if *recursive { LocationKind::Directory } else { LocationKind::File };
     let name =
         from.trim_end_matches('/').rsplit('/').next().filter(|it| !matches!(*it, "." | ".."));
-    let (missing, choose) = (&no_files_message(from), &kind.apply_to(choose));
+    let missing = &no_files_message(from);
+    let choose = &kind.apply_to(choose);
     let JobLocations { from, to, seen } =
         JobLocations::resolve(from, &target(to, name.unwrap_or_default()), kind)?;
     let moves = source == SourceAction::Remove;
@@ -133,7 +135,9 @@ pub(super) async fn remove(state: &Directory, options: &Remove, format: Format) 
         if !yes && !choose.dry_run && all.parse::<Path>()?.key.is_root() {
             confirm(&all)?;
         }
-        let (work, seen, missing) = (JobKind::Remove { path: all }, None, &no_files_message(path));
+        let work = JobKind::Remove { path: all };
+        let seen = None;
+        let missing = &no_files_message(path);
         let detach = *detach;
         return JobSubmission { state, work, seen, choose, missing, detach, format }.run().await;
     }

@@ -168,7 +168,8 @@ pub(super) async fn set_freshness(
 }
 
 fn describe_pin(PinReport { path, is_table, bytes, until, zones }: &PinReport) -> String {
-    let (path, kind) = (display::sanitize(path), if *is_table { " (a table)" } else { "" });
+    let path = display::sanitize(path);
+    let kind = if *is_table { " (a table)" } else { "" };
     let size = if *bytes > 0 { format!(", {},", ByteSize(*bytes)) } else { String::new() };
     let until = until.map_or("it is released".into(), display::timestamp);
     let names: Vec<_> = zones.iter().map(|it| format!("'{}'", display::sanitize(it))).collect();

@@ -67,7 +67,8 @@ pub(super) async fn run(
     };
     let age = explanation.age.map_or_else(|| "unknown".to_owned(), display::duration);
     let resident = ByteSize(explanation.resident_bytes);
-    let (cached, total) = (explanation.resident_pages, explanation.total_pages);
+    let cached = explanation.resident_pages;
+    let total = explanation.total_pages;
     let rule = explanation.rule.as_ref().map_or("none".to_owned(), display::rule);
     let lines = [
         format!("path       {}", explanation.path),

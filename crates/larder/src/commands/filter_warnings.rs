@@ -38,8 +38,9 @@ fn about_filters(report: &JobReport) -> Vec<String> {
     if !is_complete || job.options.revision.is_none() {
         return Vec::new();
     }
-    let (include, exclude, hits) =
-        (&job.options.include, &job.options.exclude, &tally.pattern_hits);
+    let include = &job.options.include;
+    let exclude = &job.options.exclude;
+    let hits = &tally.pattern_hits;
     let mut warnings = Vec::new();
     for (at, pattern) in include.iter().enumerate() {
         if hits.contains(at, Hit::Selected) {

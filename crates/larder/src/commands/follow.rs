@@ -53,7 +53,8 @@ struct FileOutput<'a> {
 impl JobSubmission<'_> {
     /// Starts the job and follows it, unless `detach` is set.
     pub(super) async fn run(self) -> CliResult {
-        let (options, files) = (resolve_options(self.choose)?, self.choose.files()?);
+        let options = resolve_options(self.choose)?;
+        let files = self.choose.files()?;
         let report = self.choose.create_report()?;
         self.watch_and_report(self.submit(options, files).await?, report).await
     }
@@ -106,7 +107,8 @@ impl JobSubmission<'_> {
         mut options: JobOptions,
         mut files: Option<Vec<String>>,
     ) -> Result<JobReport, ControlError> {
-        let (work, seen) = (self.work.clone(), self.seen.clone());
+        let work = self.work.clone();
+        let seen = self.seen.clone();
         if !self.choose.is_internal {
             let mount_point = match filters::needs_mount_point(&options, &work) {
                 true => server::status(self.state).await?.mount_point(),
@@ -355,8 +357,8 @@ fn summary(last: &JobReport) -> String {
     let verifies =
         matches!(last.job.work, JobKind::Verify(_) | JobKind::Scan { .. } | JobKind::Check { .. });
     if verifies && !last.job.options.is_dry_run {
-        let (files, bytes) =
-            (display::count(counters.same_files, "file"), HumanBytes(counters.same_bytes));
+        let files = display::count(counters.same_files, "file");
+        let bytes = HumanBytes(counters.same_bytes);
         let unsure = match counters.files {
             0 => String::new(),
             count if matches!(last.job.work, JobKind::Check { .. }) => {
@@ -433,7 +435,8 @@ impl ProgressReporter {
             self.last_printed = now;
             let seconds = now.saturating_sub(self.started).as_secs_f64().max(0.001);
             let rate = HumanBytes((done as f64 / seconds) as u64);
-            let (done, total) = (HumanBytes(done), HumanBytes(report.bytes_found));
+            let done = HumanBytes(done);
+            let total = HumanBytes(report.bytes_found);
             output::message(&format!("{files}, {done} of {total}, {rate}/s"));
         }
         self.bar.set_message(files);

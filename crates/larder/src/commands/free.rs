@@ -15,7 +15,8 @@ use crate::{
 };
 
 pub(super) async fn run(state: &Path, options: &Free, format: Format) -> CliResult {
-    let (path, recursive) = (options.path.clone(), options.recursive);
+    let path = options.path.clone();
+    let recursive = options.recursive;
     if options.detach {
         return start_detached(state, JobKind::Free { path, recursive }, format).await;
     }

@@ -41,7 +41,9 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> CliResu
     let mut found = jobs.iter().filter(|job| job.job.id.starts_with(id.as_str()));
     match (found.next(), found.next()) {
         (Some(job), None) if options.retry_failed => {
-            let (work, seen, detach) = (job.job.work.clone(), None, false);
+            let work = job.job.work.clone();
+            let seen = None;
+            let detach = false;
             let choose = &JobArgs::with_report(options.report.clone());
             let missing = "none of the failed files exist any more";
             JobSubmission { state, work, seen, choose, missing, detach, format }.retry(id).await
@@ -115,7 +117,8 @@ fn row(report: &JobReport) -> [String; 5] {
         Some(_) => ", waiting".to_owned(),
         None => rate.map(speed).unwrap_or_default(),
     };
-    let (done, total) = (HumanBytes(counters.bytes_done()), HumanBytes(*bytes_found));
+    let done = HumanBytes(counters.bytes_done());
+    let total = HumanBytes(*bytes_found);
     [
         job.id.clone(),
         display::timestamp(job.began),

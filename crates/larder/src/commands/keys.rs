@@ -147,7 +147,8 @@ fn directory_policy(key: &KeyArgs) -> Result<Option<String>> {
         let path: larder_core::Path = format!("{}/*", path.trim_end_matches('/')).parse()?;
         let bucket = format!("arn:aws:s3:::{}", path.mount);
         let prefix = path.key.as_str().replace('$', "${$}");
-        let (actions, files) = (Vec::from_iter(actions.split(' ')), format!("{bucket}/{prefix}"));
+        let actions = Vec::from_iter(actions.split(' '));
+        let files = format!("{bucket}/{prefix}");
         let mut list = json!({ "Effect": "Allow", "Action": "s3:ListBucket", "Resource": bucket });
         if prefix != "*" {
             list["Condition"] = json!({ "StringLike": { "s3:prefix": prefix } });
@@ -243,7 +244,8 @@ fn print_key(key: &KeyReport, format: Format) -> CliResult {
             "[{name}]\naws_access_key_id = {id}\naws_secret_access_key = {secret}"
         ));
     }
-    let (changed, limits) = (display::timestamp(key.changed), limits(key));
+    let changed = display::timestamp(key.changed);
+    let limits = limits(key);
     output::line(format!("{name:20} {id}  changed {changed}  {limits}").trim_end())
 }
 
@@ -287,7 +289,8 @@ fn warn_of_shares(worker: &WorkerReport) {
     let shares = worker.rules.iter().filter(|it| it.is_cluster_wide && it.path.starts_with("key "));
     let sum = shares.filter_map(|it| it.quota_bytes).fold(0, u64::saturating_add);
     if sum > total {
-        let (sum, total) = (ByteSize(sum), ByteSize(total));
+        let sum = ByteSize(sum);
+        let total = ByteSize(total);
         output::warning(format!("the shares add up to {sum}, but the cache holds {total}"));
     }
 }

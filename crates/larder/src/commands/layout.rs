@@ -25,7 +25,8 @@ pub(super) fn columns<const N: usize>(rows: &[[String; N]], width_max: usize) ->
 
 /// Wraps `text` at spaces into at most `lines_max` lines, and truncates what does not fit.
 pub(super) fn wrap(text: &str, width_max: usize, lines_max: usize) -> Vec<String> {
-    let (mut lines, mut rest) = (Vec::new(), text);
+    let mut lines = Vec::new();
+    let mut rest = text;
     while width(rest) > width_max && lines.len() + 1 < lines_max {
         let head = prefix(rest, width_max);
         let head = head.rsplit_once(' ').map_or(head, |(words, _)| words);

@@ -23,7 +23,8 @@ pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> CliR
     if let Err(ControlError::Error(error)) = ControlClient::connect(state).await {
         return Err(Error::new(error.kind(), format!("{}{WITH_A_KEY}", error.message())).into());
     }
-    let (table, pin_seconds) = (options.table(), options.pin_seconds());
+    let table = options.table();
+    let pin_seconds = options.pin_seconds();
     let Load { path, detach, mut choose } = options.job;
     // The rule comes first, because it applies only to metadata that is fetched after it.
     let change = match choose.dry_run {
@@ -33,8 +34,10 @@ pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> CliR
     (choose.table, choose.pin_seconds, choose.share) = (table, pin_seconds, options.key);
     choose.zones = options.zones;
     choose.is_everywhere = options.everywhere;
-    let (choose, missing) = (&choose, &format!("no files found at or under {path}"));
-    let (work, seen) = (JobKind::Load { path }, None);
+    let choose = &choose;
+    let missing = &format!("no files found at or under {path}");
+    let work = JobKind::Load { path };
+    let seen = None;
     let result = JobSubmission { state, work, seen, choose, missing, detach, format }.run().await;
     if result.is_err() && choose.files_from.is_some() && format == Format::Text {
         output::message("To load a directory from the list, end its line with a slash.");

@@ -60,7 +60,9 @@ fn print_receipt(receipt: &PurgeReceipt) -> CliResult {
             output::line(&format!("{node_name}: not confirmed: {error}"))?;
             continue;
         };
-        let (files, bytes, time) = (count(*files, "file"), ByteSize(*bytes), timestamp(*time));
+        let files = count(*files, "file");
+        let bytes = ByteSize(*bytes);
+        let time = timestamp(*time);
         let done = [format!("{files}, {bytes}, done at {time}")].into_iter();
         let unsaved = unsaved.iter().map(|file| format!("not purged: {file}"));
         let mut lines = done.chain(unsaved).chain(remaining.iter().cloned());

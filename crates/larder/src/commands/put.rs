@@ -77,15 +77,18 @@ pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Cli
     if found.iter().any(|it| !it.is_directory || job(state, &it.upload).is_none()) {
         choose.reject_if_set(REQUIRES_SERVER_ACCESS)?;
     }
-    let (choice, files) = (resolve_options(choose)?, choose.files()?);
+    let choice = resolve_options(choose)?;
+    let files = choose.files()?;
     let mut report = choose.create_report()?;
-    let (mut client_uploads, mut outcome) = (Vec::new(), Ok(()));
+    let mut client_uploads = Vec::new();
+    let mut outcome = Ok(());
     for Source { upload, is_directory } in found {
         let Some((work, seen)) = job(state, &upload).filter(|_| is_directory) else {
             client_uploads.push(Ok(upload));
             continue;
         };
-        let (seen, missing) = (Some(seen), "no files to upload");
+        let seen = Some(seen);
+        let missing = "no files to upload";
         let job = JobSubmission { state, work, seen, choose, missing, detach: *detach, format };
         let done = match job.submit(choice.clone(), files.clone()).await {
             // The server sees a different file system, for example in a container.
@@ -124,7 +127,8 @@ fn check_sources(options: &Put, to: &str) -> CliResult<Vec<Source>> {
         let message = format!("to upload several files into {to}, add a trailing slash: {to}/");
         return Err(CliError::usage(message));
     }
-    let (mut found, mut targets) = (Vec::new(), HashSet::new());
+    let mut found = Vec::new();
+    let mut targets = HashSet::new();
     for source in sources {
         let name = source.file_name().unwrap_or_default();
         let to = target(to, name.to_str().ok_or_else(|| invalid_name(source))?);
@@ -164,7 +168,8 @@ const RETRIES: RetryPolicy = RetryPolicy::THROTTLED_WRITE.only_if(Error::is_tran
 
 /// Uploads one file, and again from its start after a transient failure of the store.
 async fn write(state: &Directory, upload: &Upload, bar: ProgressBar) -> CliResult<u64> {
-    let (clock, mut backoff) = (Clock::system(), RETRIES.backoff());
+    let clock = Clock::system();
+    let mut backoff = RETRIES.backoff();
     let query = [("path", upload.to.as_str())];
     let mut file = open(upload).await?;
     let mut bar = TransferBar::new(state, &upload.to, bar, file.limit());
@@ -249,7 +254,8 @@ impl Iterator for UploadWalker {
 impl UploadWalker {
     fn enter(&mut self, directory: &Upload, metadata: &Metadata) -> CliResult {
         let Upload { from, to, parent } = directory;
-        let (device, inode) = (metadata.dev(), metadata.ino());
+        let device = metadata.dev();
+        let inode = metadata.ino();
         let refused = |why| CliError::failed(format!("{} {why}", from.display()));
         let mut outer = successors(parent.as_deref(), |inner| inner.parent.as_deref());
         if outer.any(|outer| (outer.device, outer.inode) == (device, inode)) {

@@ -135,7 +135,8 @@ async fn send_request(
     mut each: impl FnMut(SnapshotInfo) -> CliResult,
 ) -> CliResult {
     let response = ControlClient::connect(state).await?.post_stream("/v1/snapshots", request);
-    let (mut lines, mut outcome) = (response.await?.lines(), Ok(()));
+    let mut lines = response.await?.lines();
+    let mut outcome = Ok(());
     while let Some(line) = lines.next().await? {
         match line {
             SnapshotEvent::Working => {}
@@ -161,8 +162,10 @@ async fn send_request(
 
 fn describe(info: &SnapshotInfo, is_short: bool) -> String {
     let SnapshotInfo { name, id, path, files, native_path: own, .. } = info;
-    let (unprotected, changed) = (&info.unprotected_files, &info.changed_files);
-    let (created, bytes) = (timestamp(info.created), ByteSize(info.bytes));
+    let unprotected = &info.unprotected_files;
+    let changed = &info.changed_files;
+    let created = timestamp(info.created);
+    let bytes = ByteSize(info.bytes);
     let summary = format!("{name:20} {created}  {}, {bytes} of /{path}", count(*files, "file"));
     let mut lines = vec![summary, format!("id {id}")];
     lines.extend(info.at.map(|at| format!("its files are those of {}", timestamp(at))));
@@ -182,7 +185,8 @@ fn describe(info: &SnapshotInfo, is_short: bool) -> String {
 }
 
 fn print_removal(removal: &RemovalPlan, format: Format) -> CliResult {
-    let (copies, bytes) = (removal.copies, ByteSize(removal.bytes));
+    let copies = removal.copies;
+    let bytes = ByteSize(removal.bytes);
     let own = if removal.removes_native { ", and the store's own snapshot" } else { "" };
     let noun = if copies == 1 { "copy" } else { "copies" };
     format.print(removal, &format!("would remove the manifest and {copies} {noun} ({bytes}){own}"))
@@ -199,7 +203,8 @@ async fn restore(
     let wanted = if wanted == "." { "" } else { wanted.trim_start_matches("./") };
     // Exclude snapshot directories at any depth: mounts nested in this one store their snapshots
     // there.
-    let (mut path, mut excluded) = (String::new(), vec![SNAPSHOTS.to_owned()]);
+    let mut path = String::new();
+    let mut excluded = vec![SNAPSHOTS.to_owned()];
     send_request(state, &SnapshotRequest::Show(snapshot.clone()), format, |info| {
         if wanted.is_empty() {
             excluded.extend(info.native_root().map(|it| format!("/{it}")));
@@ -210,7 +215,8 @@ async fn restore(
     })
     .await?;
     let (path, kind) = restored_path(state, &snapshot, path, wanted).await?;
-    let (from, to) = (format!("/{snapshot}/{path}"), format!("/{mount}/{path}"));
+    let from = format!("/{snapshot}/{path}");
+    let to = format!("/{mount}/{path}");
     let delete = delete && kind == LocationKind::Directory;
     let removes_extra = delete.then_some(100);
     let work = JobKind::Copy(CopySpec { from, to, removes_extra, ..CopySpec::default() });

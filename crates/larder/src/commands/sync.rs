@@ -18,7 +18,8 @@ use crate::{
 
 pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> CliResult {
     let Sync { from, to, delete, max_delete, trust_history, detach, choose } = options;
-    let (kind, missing) = (LocationKind::detect(state, from).await?, &no_files_message(from));
+    let kind = LocationKind::detect(state, from).await?;
+    let missing = &no_files_message(from);
     let JobLocations { from, to, seen } = JobLocations::resolve(from, to, kind)?;
     let removes_extra = delete.then_some(max_delete.percent());
     if let Some(warning) = max_delete.warning("--max-delete") {
@@ -33,7 +34,8 @@ pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> CliRes
 
 pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> CliResult {
     let Verify { from, to, read, detach, choose } = options;
-    let (kind, missing) = (LocationKind::detect(state, from).await?, &no_files_message(from));
+    let kind = LocationKind::detect(state, from).await?;
+    let missing = &no_files_message(from);
     let (work, seen) = match to {
         Some(to) => {
             let JobLocations { from, to, seen } = JobLocations::resolve(from, to, kind)?;
@@ -47,8 +49,10 @@ pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> Cl
 
 pub(super) async fn check(state: &Path, options: &Load, format: Format) -> CliResult {
     let Load { path, detach, choose } = options;
-    let (kind, missing) = (LocationKind::detect(state, path).await?, &no_files_message(path));
-    let ((path, seen), choose) = (resolve_source(path, kind)?, &kind.apply_to(choose));
+    let kind = LocationKind::detect(state, path).await?;
+    let missing = &no_files_message(path);
+    let (path, seen) = resolve_source(path, kind)?;
+    let choose = &kind.apply_to(choose);
     let work = JobKind::Check { path };
     JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }

@@ -48,7 +48,8 @@ impl<'a> TransferBar<'a> {
     }
 
     async fn poll(&mut self, bytes: fn(TransferReport) -> u64) -> Infallible {
-        let (clock, query) = (Clock::system(), [("path", self.destination)]);
+        let clock = Clock::system();
+        let query = [("path", self.destination)];
         loop {
             clock.sleep(POLL_INTERVAL).await;
             // The transfer's own request reports any error that matters.

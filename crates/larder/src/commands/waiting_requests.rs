@@ -44,7 +44,8 @@ pub(super) fn describe(request: &WaitingRequest) -> String {
         _ => request.wait.as_ref().filter(|wait| *wait != waiting_on),
     };
     let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
-    let (age, path) = (time(request.elapsed_ms), request.path.as_deref().unwrap_or_default());
+    let age = time(request.elapsed_ms);
+    let path = request.path.as_deref().unwrap_or_default();
     let line = format!("{age} on {waiting_on}{detail}: {face} {operation} {path}");
     display::sanitize(line.trim_end())
 }

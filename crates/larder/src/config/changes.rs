@@ -50,7 +50,8 @@ impl ConfigLayers {
     pub(crate) fn changes_to(&self, new: &Self) -> Vec<SettingChange> {
         let mut changes = Vec::new();
         for section in Config::SECTIONS {
-            let (old, new) = (self.tables_of(section.name), new.tables_of(section.name));
+            let old = self.tables_of(section.name);
+            let new = new.tables_of(section.name);
             if let (Shape::Root | Shape::One, [old], [new]) = (section.shape, old, new) {
                 let changed = section.fields.iter().filter(|field| differs(field, old, new));
                 changes.extend(changed.map(|field| {
@@ -78,7 +79,8 @@ impl ConfigLayers {
 
     /// Undoes `change`, by taking its value and source from `old`.
     pub(crate) fn revert(&mut self, change: &SettingChange, old: &Self) {
-        let (name, tables) = (change.section.name, old.tables_of(change.section.name));
+        let name = change.section.name;
+        let tables = old.tables_of(change.section.name);
         let Some((field, ..)) = &change.setting else {
             self.clear(name);
             return tables.iter().for_each(|table| self.push(name, table.clone()));

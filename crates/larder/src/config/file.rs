@@ -49,7 +49,8 @@ impl ConfigReader<'_> {
     fn root(&mut self, layers: &mut ConfigLayers, spans: &DeTable<'_>, values: &toml::Table) {
         let root = &Config::SECTIONS[0];
         for (key, span) in spans {
-            let (name, at) = (key.get_ref().as_ref(), key.span().start);
+            let name = key.get_ref().as_ref();
+            let at = key.span().start;
             let Some(value) = values.get(name) else { continue };
             if let Some(field) = root.field(name) {
                 self.leaf(layers.first(""), (root, field), at, value);
@@ -94,7 +95,8 @@ impl ConfigReader<'_> {
             self.table(section, &mut entry, spans, values);
             let missing = section.fields.iter().filter(|field| field.required);
             for field in missing.filter(|field| !values.contains_key(field.name)) {
-                let (name, type_name) = (field.name, field.type_name);
+                let name = field.name;
+                let type_name = field.type_name;
                 let message = format!("this [[{}]] is missing {name} ({type_name})", section.name);
                 self.report(span.span().start, &message);
             }
@@ -110,7 +112,8 @@ impl ConfigReader<'_> {
         values: &toml::Table,
     ) {
         for (key, _) in spans {
-            let (name, at) = (key.get_ref().as_ref(), key.span().start);
+            let name = key.get_ref().as_ref();
+            let at = key.span().start;
             match (section.field(name), values.get(name)) {
                 (Some(field), Some(value)) => self.leaf(entry, (section, field), at, value),
                 _ => self.unknown(section, name, at),

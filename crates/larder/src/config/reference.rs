@@ -95,7 +95,8 @@ fn write_section(page: &mut String, section: &Section) {
     page.push_str("|---|---|---|---|\n");
     for field in section.fields {
         let doc = field.doc().replace('|', "\\|");
-        let (name, word) = (field.name, field.type_name);
+        let name = field.name;
+        let word = field.type_name;
         let _ = writeln!(page, "| `{name}` | {word} | {} | {doc} |", default_of(field));
     }
 }

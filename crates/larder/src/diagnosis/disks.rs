@@ -20,7 +20,8 @@ const FREE_MIN: u64 = 1 << 30;
 
 /// Returns a failure if the state directory is not writable.
 pub(crate) fn unwritable_state(state: &Path) -> Option<Check> {
-    let (shown, why) = (state.display(), writable(state).err()?);
+    let shown = state.display();
+    let why = writable(state).err()?;
     let message = format!("{shown} is not writable ({why}); fix it or choose another with --state");
     Some(Check::new(Verdict::Fail, "state", message))
 }

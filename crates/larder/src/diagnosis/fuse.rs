@@ -77,7 +77,8 @@ pub(crate) fn strays(point: &Path) -> Vec<Check> {
 
 /// Checks that a server could mount on `point`.
 pub(crate) fn free_mountpoint(point: &Path) -> Check {
-    let (subject, absolute) = ("fuse", canonicalize_parent(point));
+    let subject = "fuse";
+    let absolute = canonicalize_parent(point);
     let shown = absolute.display();
     let message = if let Some(kind) = mounted_at(&absolute) {
         format!("{shown} is already a mount point ({kind}); unmount it or choose another directory")

@@ -88,7 +88,8 @@ impl Deployment<'_> {
             return Some("this requires root on the host, not only in a user namespace".to_owned());
         }
         for cache in &self.caches {
-            let (kind, shown) = (DiskInfo::inspect(cache).ok()?.kind, cache.display());
+            let kind = DiskInfo::inspect(cache).ok()?.kind;
+            let shown = cache.display();
             if STACKED.contains(&kind.as_str()) {
                 return Some(format!("move the cache {shown} from {kind} to a plain file system"));
             }

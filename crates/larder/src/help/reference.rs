@@ -42,7 +42,8 @@ type SharedOptions = BTreeMap<String, Vec<String>>;
 /// Renders the complete reference page as Markdown. `root` comes from [`super::for_manual`].
 pub(crate) fn reference(mut root: Command) -> String {
     root.build();
-    let (mut page, mut shared) = (HEAD.to_owned(), SharedOptions::new());
+    let mut page = HEAD.to_owned();
+    let mut shared = SharedOptions::new();
     for (title, names) in GROUPS {
         let links = names.iter().map(|name| format!("[`{name}`](#larder-{name})"));
         page += &format!("- {title}: {}\n", links.collect::<Vec<_>>().join(", "));
@@ -74,7 +75,8 @@ fn command_section(command: &Command, parent: &str, shared: &mut SharedOptions) 
     let usage: Vec<_> = usage.lines().map(str::trim).collect();
     let about = about.as_deref().unwrap_or_default().trim_end_matches('.');
     let mut text = format!("\n### {name}\n\n{about}.\n\n```text\n{}\n```\n", usage.join("\n"));
-    let (mut own, mut named) = (String::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut own = String::new();
+    let mut named = BTreeMap::<_, Vec<_>>::new();
     for argument in command.get_arguments().filter(|it| !it.is_hide_set() && it.get_id() != "help")
     {
         let row = row(argument);

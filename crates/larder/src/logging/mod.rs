@@ -54,7 +54,8 @@ pub(crate) fn start(level: &str, format: LogFormat) -> CliResult<LogGuard> {
     let lines = LogWriter::spawn(io::stderr()).map_err(|error| {
         CliError::failed(format!("failed to start the logging thread: {error}"))
     })?;
-    let (written, log) = (lines.clone(), LogGuard(lines.clone(), LogLevelHandle(level)));
+    let written = lines.clone();
+    let log = LogGuard(lines.clone(), LogLevelHandle(level));
     // The subscriber reports its own errors with `eprintln!`, which panics if stderr is closed.
     let subscriber = tracing_subscriber::registry().with(filter);
     let output = tracing_subscriber::fmt::layer()

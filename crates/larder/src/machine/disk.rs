@@ -117,7 +117,8 @@ fn parse_mountinfo(mounts: &str) -> impl Iterator<Item = MountInfo<'_>> {
     mounts.lines().filter_map(|line| {
         let point = line.split(' ').nth(4)?;
         let mut fields = line.split(" - ").nth(1)?.split(' ');
-        let (kind, options) = (fields.next()?, fields.nth(1).unwrap_or_default());
+        let kind = fields.next()?;
+        let options = fields.nth(1).unwrap_or_default();
         Some(MountInfo { point, kind, options })
     })
 }

@@ -133,7 +133,8 @@ impl DeferredSignals {
 
 /// Blocks or unblocks `signal` in this thread, and returns the previous mask.
 fn change_mask(how: c_int, signal: Option<c_int>) -> libc::sigset_t {
-    let (mut set, mut previous) = (MaybeUninit::zeroed(), MaybeUninit::zeroed());
+    let mut set = MaybeUninit::zeroed();
+    let mut previous = MaybeUninit::zeroed();
     // SAFETY: both pointers refer to a `sigset_t`, for which all zeros are the empty set.
     #[expect(unsafe_code, reason = "rustix has no stable wrapper of the signal mask")]
     unsafe {

@@ -46,7 +46,8 @@ impl Namespace {
         let shown = redact_credentials(typed.split('?').next().unwrap_or_default());
         let bucket = uri.strip_prefix("s3://").map(|it| it.split_once('/').unwrap_or((it, "")));
         if let Some((bucket, key)) = bucket.filter(|(bucket, _)| self.has_mount(bucket)) {
-            let (path, root) = (join(bucket, key), format!("s3://{bucket}"));
+            let path = join(bucket, key);
+            let root = format!("s3://{bucket}");
             // With `lake = s3://lake/prod`, `s3://lake/x` is also an object that no mount covers.
             if paths.is_empty() && self.stores.iter().any(|it| key_in(&root, &it.1).is_some()) {
                 let message = format!(

@@ -188,7 +188,8 @@ impl<'a> Resolver<'a> {
         if text.is_empty() || self.under_mount_point(".")?.is_none_or(|here| here == "/") {
             return Ok(None);
         }
-        let (name, relative) = (first_name(text), self.under_mount_point(text)?);
+        let name = first_name(text);
+        let relative = self.under_mount_point(text)?;
         let namespace = self.namespace()?;
         let lists_mounts = namespace.mount_point.as_ref().is_some_and(|it| it.root.is_none());
         let path = if lists_mounts && namespace.has_mount(name) {

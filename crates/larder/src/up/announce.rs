@@ -65,7 +65,8 @@ pub(super) fn started(
         log.print(&format!("{:8} none; try `larder mount add lake s3://my-bucket`", "mount"));
     }
     for cache in caches {
-        let (path, size) = (cache.path.display(), cache.usable_size());
+        let path = cache.path.display();
+        let size = cache.usable_size();
         log.print(&format!("{:8} {path}, up to {size}", "cache"));
     }
     log.print("ready");

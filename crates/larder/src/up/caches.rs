@@ -38,7 +38,8 @@ impl ResolvedCache {
             tracing::warn!(%path, "a cache on {kind} is slow; choose a local disk with --cache");
         }
         if self.size > disk.total {
-            let (size, total) = (self.size, disk.total);
+            let size = self.size;
+            let total = disk.total;
             tracing::warn!(%path, "the cache's size of {size} exceeds its disk of {total}");
         }
     }

@@ -73,7 +73,8 @@ pub(super) fn join(
     let front_end = PeerFrontEnd::bind(address, key.clone())?;
     let address = settings.advertise.clone().unwrap_or(front_end.address()?.to_string());
     let me = Member { address, zone, id, weight, ..Member::default() };
-    let (tls, clock) = (settings.tls, clock.clone());
+    let tls = settings.tls;
+    let clock = clock.clone();
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let instance = Random::new().next();
     let about = NodeInfo {
@@ -201,7 +202,8 @@ impl PendingJoin {
             let keys = Arc::clone(key_store);
             running.spawn(Arc::clone(&nodes).expire_members(after, last_contact_file, keys));
         }
-        let (answering, mounted) = (Arc::clone(worker), Arc::clone(filesystem));
+        let answering = Arc::clone(worker);
+        let mounted = Arc::clone(filesystem);
         // Evaluated on every call, because mounts come and go.
         let shared = move || -> BTreeMap<_, _> {
             let mounts = mounted.mounts();
@@ -209,7 +211,8 @@ impl PendingJoin {
                 mounts.iter().filter(|mount| mount.is_shared && mount.kind != StoreKind::Snapshot);
             shared.map(|mount| (mount.name.clone(), mount.location_id())).collect()
         };
-        let (endpoints, address) = (Arc::clone(&components.endpoints), nodes.address().to_owned());
+        let endpoints = Arc::clone(&components.endpoints);
+        let address = nodes.address().to_owned();
         let cluster = Arc::clone(&nodes);
         endpoints.peers.get_or_init(|| Box::new(move || cluster.s3_urls()));
         let about = move || NodeInfo {

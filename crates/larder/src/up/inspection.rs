@@ -134,7 +134,8 @@ impl Inspector {
         validated: &mut Option<(FileStamp, Duration)>,
         depth: Depth,
     ) -> Vec<Check> {
-        let (stamp, now) = (stamp(running), self.components.filesystem.clock().elapsed());
+        let stamp = stamp(running);
+        let now = self.components.filesystem.clock().elapsed();
         let is_known =
             validated.is_some_and(|(valid, at)| valid == stamp && now < at + CONFIG_INTERVAL);
         // Reading a pipe or a terminal again would wait, or take somebody else's input.

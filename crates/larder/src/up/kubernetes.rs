@@ -71,7 +71,8 @@ impl KubernetesArgs {
         let token = tokio::fs::read_to_string(&file)
             .await
             .map_err(|error| Error::invalid(format!("cannot read {}: {error}", file.display())))?;
-        let (clock, mut attempts) = (Clock::system(), 1);
+        let clock = Clock::system();
+        let mut attempts = 1;
         let client = DocumentClient::new(Some(self.service_account.join("ca.crt")), clock.clone())?;
         let body = loop {
             match client.get(&url, Some(token.trim())).await {

@@ -208,7 +208,8 @@ async fn serve(
 ) -> CliResult<Ending> {
     let ServeContext { log, options, effective, state, zone, descriptors, format, mut hangups } =
         context;
-    let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
+    let clock = Clock::system();
+    let metrics = Arc::new(Metrics::new());
     let state = Arc::new(state);
     let caches = caches::resolve(&effective.config.cache, &state)?;
     let id = state.worker_id()?;
@@ -279,8 +280,8 @@ async fn open(
     initial: InitialMounts,
     seams: StoreContext,
 ) -> CliResult<ServerComponents> {
-    let (id, StoreContext { clock, metrics, memory: budget, .. }) =
-        (state.worker_id()?, seams.clone());
+    let id = state.worker_id()?;
+    let StoreContext { clock, metrics, memory: budget, .. } = seams.clone();
     let replicator = larder_replication::Replicator::new(clock.clone(), larder_core::Random::new());
     let key_store = ReplicatedKeyStore::open(state.path("register"), id.to_string(), &replicator)?;
     let stores = initial.stores();

@@ -31,15 +31,16 @@ const STEP: Duration = Duration::from_micros(200);
 pub(super) fn close(mountpoint: &Path, state: &Path) -> Vec<RawFd> {
     let Some(device) = larder_fuse::mount_device(mountpoint) else { return Vec::new() };
     let is_on_mount = |number: &RawFd| {
-        let (path, flags) = (format!("/proc/self/fd/{number}"), AtFlags::STATX_DONT_SYNC);
+        let path = format!("/proc/self/fd/{number}");
+        let flags = AtFlags::STATX_DONT_SYNC;
         statx(CWD, path, flags, StatxFlags::empty())
             .is_ok_and(|it| makedev(it.stx_dev_major, it.stx_dev_minor) == device)
     };
     let numbers: Vec<_> = (0..3).chain(OpenDescriptors::list().0).filter(is_on_mount).collect();
     for &number in &numbers {
         let Some(substitute) = substitute(number, state) else { continue };
-        let (source, flags) =
-            (substitute.as_raw_fd(), if number > 2 { libc::O_CLOEXEC } else { 0 });
+        let source = substitute.as_raw_fd();
+        let flags = if number > 2 { libc::O_CLOEXEC } else { 0 };
         // SAFETY: nothing in this process owns an inherited descriptor, and `substitute` stays open
         // until the call has taken effect.
         #[expect(unsafe_code, reason = "an inherited descriptor has no owner to drop")]

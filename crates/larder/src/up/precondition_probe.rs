@@ -31,7 +31,8 @@ pub(crate) async fn probe_preconditions(stores: &[OpenedMount]) -> BTreeMap<Stri
 /// Returns each denial and the first other error. Only the denials remain as soon as one mount's
 /// probe is conclusive, because permissions differ between the mounts of an endpoint.
 async fn failures(stores: Vec<&OpenedMount>) -> Vec<(String, String)> {
-    let (mut denials, mut others) = (Vec::new(), Vec::new());
+    let mut denials = Vec::new();
+    let mut others = Vec::new();
     for store in stores {
         let Err(error) = store.storage.probe_preconditions().await else { return denials };
         let name = store.record.name.to_string();
@@ -50,7 +51,8 @@ async fn failures(stores: Vec<&OpenedMount>) -> Vec<(String, String)> {
 
 /// Returns the callbacks that probe the mounts that the server has at the time of the call.
 pub(super) fn on_request(components: &ServerComponents) -> StoreProbe {
-    let (worker, filesystem) = (Arc::clone(&components.worker), Arc::clone(&components.filesystem));
+    let worker = Arc::clone(&components.worker);
+    let filesystem = Arc::clone(&components.filesystem);
     let stores = move || current_stores(&worker, &filesystem);
     let all = stores.clone();
     StoreProbe {

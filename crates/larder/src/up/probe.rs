@@ -56,7 +56,8 @@ impl StartupProbes {
         };
         let (sender, receiver) = mpsc::channel(stores.len().max(1));
         for store in stores {
-            let (store, sender) = (store.clone(), sender.clone());
+            let store = store.clone();
+            let sender = sender.clone();
             TaskKind::Probe.spawn(async move {
                 let result = soften(probe_store(&store).await);
                 let is_pending = awaits_credentials(&result);

@@ -129,7 +129,8 @@ impl Restarter {
             has_file_settings: layers.has_file_settings(),
             credentials,
         });
-        let (invocation, keeper) = (Arc::clone(&takeover.invocation), takeover.keeper.clone());
+        let invocation = Arc::clone(&takeover.invocation);
+        let keeper = takeover.keeper.clone();
         Self { invocation, predecessor, keeper, accepted: CancellationToken::new() }
     }
 
@@ -161,7 +162,8 @@ impl Restarter {
         let mut predecessor = self.predecessor.borrow().clone();
         predecessor.mount_settings.take_if(|_| may_remount);
         self.invocation.check(&predecessor).await?;
-        let (keeper, accepted) = (self.keeper.clone(), self.accepted.clone());
+        let keeper = self.keeper.clone();
+        let accepted = self.accepted.clone();
         // One task does both steps, so that a client that disconnects cannot separate them.
         let prepare = move || keeper.prepare_handover().map(|()| accepted.cancel());
         unblock(prepare).await.flatten()

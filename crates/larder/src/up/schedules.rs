@@ -56,7 +56,8 @@ pub(super) fn start(
     if let Some(mount_point) = mount_point {
         jobs.set_mountpoint(mount_point);
     }
-    let (mut tasks, uid) = (jobs.spawn(), rustix::process::geteuid().as_raw());
+    let mut tasks = jobs.spawn();
+    let uid = rustix::process::geteuid().as_raw();
     for schedule in schedules {
         tasks.spawn(jobs.clone().run_schedule(uid, schedule));
     }
@@ -67,8 +68,8 @@ fn schedule(sync: &ScheduledSync, config: &Config) -> Result<Schedule> {
     if sync.every.0 < EVERY_MIN {
         return Err(Error::invalid("every must be at least 1s"));
     }
-    let ((from, _), (to, is_writable)) =
-        (resolve_directory(&sync.from, config)?, resolve_directory(&sync.to, config)?);
+    let (from, _) = resolve_directory(&sync.from, config)?;
+    let (to, is_writable) = resolve_directory(&sync.to, config)?;
     if to.starts_with(&from) {
         return Err(Error::invalid(format!(
             "destination {to} is the same as or inside {from}; choose another destination"
@@ -105,7 +106,8 @@ fn table_load(load: &ScheduledLoad, config: &Config) -> Result<Schedule> {
         return Err(Error::invalid("table must be the table's directory, as /MOUNT/DIRECTORY"));
     }
     let (path, _) = resolve_directory(&load.table, config)?;
-    let (columns, pin) = (load.columns.clone().unwrap_or_default(), load.pin);
+    let columns = load.columns.clone().unwrap_or_default();
+    let pin = load.pin;
     let external_files = load.external_files.unwrap_or(false);
     let table =
         Some(TableOptions { columns, pin, external_files, ..TableOptions::default() }.into());

@@ -285,7 +285,9 @@ impl KeptMount {
 
     /// Returns what keeps the kernel's mount and the placeholders in step with the mount table.
     pub(super) fn observer(&self) -> TableObserver {
-        let (updater, bare, mut guarded) = (self.front_end.updater(), self.bare.clone(), None);
+        let updater = self.front_end.updater();
+        let bare = self.bare.clone();
+        let mut guarded = None;
         let key_mounts = Arc::clone(&self.key_mounts);
         let root = self.root.clone();
         Box::new(move |mounts: &[MountRecord]| {

@@ -191,7 +191,8 @@ impl Predecessor {
     /// Returns whether `config` has this server's mount point, under any name, or both have none.
     pub(super) fn has_mountpoint_of(&self, config: &Config) -> bool {
         let resolved = |path: &PathBuf| fs::canonicalize(path).ok();
-        let (new, old) = (config.fuse.mountpoint.as_ref(), self.mountpoint.as_ref());
+        let new = config.fuse.mountpoint.as_ref();
+        let old = self.mountpoint.as_ref();
         new == old || new.and_then(resolved).is_some_and(|new| old.and_then(resolved) == Some(new))
     }
 }

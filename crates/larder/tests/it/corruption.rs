@@ -37,7 +37,8 @@ fn flip_all(fixture: &Fixture) {
     for file in files {
         let file = fs::File::options().read(true).write(true).open(file.unwrap().path()).unwrap();
         for page in 0..LENGTH as u64 / PAGE_SIZE {
-            let (at, mut byte) = (page * PAGE_SIZE + page % PAGE_SIZE, [0]);
+            let at = page * PAGE_SIZE + page % PAGE_SIZE;
+            let mut byte = [0];
             file.read_exact_at(&mut byte, at).unwrap();
             file.write_all_at(&[byte[0] ^ 0x20], at).unwrap();
         }

@@ -78,7 +78,8 @@ impl Fixture {
         let folder = tempfile::tempdir().unwrap();
         let cache =
             DirectoryOptions { path: folder.path().join("cache"), capacity: ByteSize(1 << 30) };
-        let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
+        let budget = MemoryBudget::new(64 << 20);
+        let metrics = Arc::new(Metrics::new());
         let worker = Worker::open(WorkerParts {
             id: WorkerId(1),
             metadata: folder.path().join("meta"),

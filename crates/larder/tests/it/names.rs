@@ -47,7 +47,8 @@ fn request_counts(fixture: &Fixture) -> (usize, usize) {
 #[tokio::test]
 async fn random_lookups_on_immutable_mount_skip_the_store() {
     let fixture = listed_an_hour_ago(Freshness::Immutable).await;
-    let (before, random) = (request_counts(&fixture), Random::seeded(5));
+    let before = request_counts(&fixture);
+    let random = Random::seeded(5);
     for _ in 0..500 {
         look_up(&fixture, random.below(DIRECTORIES), random.below(FILES)).await;
     }

@@ -21,7 +21,8 @@ fn setup(files: usize, pages: usize) -> Fixture {
 }
 
 async fn read(fixture: &Fixture, file: u64, span: RangeSpec) {
-    let (path, options) = (path(&file.to_string()), ReadOptions { span, ..Default::default() });
+    let path = path(&file.to_string());
+    let options = ReadOptions { span, ..Default::default() };
     let mut stream = fixture.filesystem.read(&Caller::larder(), &path, options).await.unwrap();
     while stream.next().await.unwrap().is_some() {}
 }

@@ -18,7 +18,8 @@ fn setup(count: usize, freshness: Freshness, rules: Vec<Rule>) -> Fixture {
 
 /// Lists the directory, as a program would before reading it, then adds latency to the store.
 async fn list(fixture: &Fixture) -> Vec<DirectoryEntry> {
-    let (mut files, mut token) = (Vec::new(), None);
+    let mut files = Vec::new();
+    let mut token = None;
     loop {
         let page = fixture.filesystem.entries(&Caller::larder(), &path("d/"), token).await.unwrap();
         files.extend(page.entries);

@@ -316,7 +316,8 @@ fn mounted_home_directory_hides_larder_directories() {
     }
     fs::write(home.path().join("data/x"), "hello").expect("written");
     let mount = |name: &str| format!("{name}=file://{}", home.path().display());
-    let (first, second) = (mount("nest"), mount("again"));
+    let first = mount("nest");
+    let second = mount("again");
     let mut more = vec!["--mount", &first, "--mount", &second];
     let mounts = fs::OpenOptions::new().write(true).open("/dev/fuse").is_ok();
     more.extend(mounts.then_some(["--fuse", "mnt"]).into_iter().flatten());

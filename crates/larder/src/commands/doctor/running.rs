@@ -113,7 +113,8 @@ fn recovered(before: &StatusDocument, now: &StatusDocument) -> Vec<Check> {
         let mounts = status.workers.iter().flat_map(|worker| &worker.mounts);
         mounts.filter_map(|it| Some((it.record.name.to_string(), it.last_error.clone()?))).collect()
     };
-    let (before, now) = (errors(before), errors(now));
+    let before = errors(before);
+    let now = errors(now);
     let gone = before.into_iter().filter(|(name, _)| !now.contains_key(name));
     let describe = |(name, error)| format!("{name}: the request before this check failed: {error}");
     gone.map(|it| Check::new(Verdict::Warn, "mount", describe(it))).collect()
@@ -127,7 +128,8 @@ async fn additions(
     overrides: &Overrides,
     is_other_file: bool,
 ) -> Vec<Check> {
-    let (mut config, mut checks) = (own.config, Vec::new());
+    let mut config = own.config;
+    let mut checks = Vec::new();
     let serves = |face: &str, address: String| {
         let mut own = status.faces.iter().filter(|it| it.face == face);
         own.any(|it| it.address.rsplit("://").next() == Some(address.as_str()))
@@ -152,7 +154,8 @@ async fn additions(
         }
     }
     config.mount.retain(|mount| {
-        let (name, uri) = (mount.name.to_string(), canonical(&mount.uri).ok());
+        let name = mount.name.to_string();
+        let uri = canonical(&mount.uri).ok();
         let is_flag = overrides.mount.iter().any(|flag| flag.starts_with(&format!("{name}=")));
         let mut served = status.mounts.iter();
         (is_other_file || is_flag)

@@ -159,8 +159,8 @@ fn bill(report: &WorkerReport) -> Option<String> {
         }));
     }
     if report.prefetched_bytes > 0 {
-        let (all, unread) =
-            (ByteSize(report.prefetched_bytes), ByteSize(report.prefetched_unread_bytes));
+        let all = ByteSize(report.prefetched_bytes);
+        let unread = ByteSize(report.prefetched_unread_bytes);
         notes.push(format!("prefetched: {all}, of which nobody has read {unread}"));
     }
     Some([causes.to_string()].into_iter().chain(notes).collect::<Vec<_>>().join("\n"))

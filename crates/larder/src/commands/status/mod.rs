@@ -50,7 +50,8 @@ pub(super) async fn run(state: &Path, detail: Detail, format: Format) -> CliResu
     if format == Format::Json {
         return output::json(&StatusOutput { status, kept });
     }
-    let (problems, terminal) = (Problems::of(&status), Terminal::of_stdout());
+    let problems = Problems::of(&status);
+    let terminal = Terminal::of_stdout();
     match detail {
         Detail::Summary => output::line(&summary::render(&status, &problems, terminal).join("\n")),
         Detail::Full => {

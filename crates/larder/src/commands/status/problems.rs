@@ -58,7 +58,8 @@ impl Problems {
         }
         // Show the first problem of every kind before the second problem of any kind, so that
         // fifty failing stores do not hide one failed disk.
-        let (mut seen, mut ranked) = (BTreeMap::new(), Vec::from_iter(&self.0));
+        let mut seen = BTreeMap::new();
+        let mut ranked = Vec::from_iter(&self.0);
         ranked.sort_by_cached_key(|it| {
             let rank = seen.entry((&it.check, it.verdict == Verdict::Fail));
             let rank = rank.and_modify(|rank| *rank += 1).or_insert(0_usize);

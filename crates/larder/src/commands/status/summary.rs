@@ -45,8 +45,8 @@ pub(super) fn render(
     let tables = usize::from(!mounts.is_empty()) + usize::from(!nodes.is_empty());
     // The facts and the footer each follow a blank line.
     let free = HEIGHT.saturating_sub(1 + facts.len() + tables * TABLE_OVERHEAD + 2);
-    let (mounts_min, nodes_min) =
-        (mounts.len().min(MOUNT_ROWS_MIN), nodes.len().min(NODE_ROWS_MIN));
+    let mounts_min = mounts.len().min(MOUNT_ROWS_MIN);
+    let nodes_min = nodes.len().min(NODE_ROWS_MIN);
     let mut lines = problems.render_within(free.saturating_sub(mounts_min + nodes_min), terminal);
     let rows = free.saturating_sub(lines.len());
     let node_rows = rows.saturating_sub(mounts.len().min(rows / 2)).max(nodes_min).min(nodes.len());
@@ -75,8 +75,10 @@ fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String;
     facts.extend(endpoints.map(|it| (it.face.as_str(), display::sanitize(&it.address))));
     facts.extend(fuse_features(status).map(|line| ("", line)));
     facts.extend(worker.map(|it| {
-        let (used, capacity) = (ByteSize(it.resident_bytes), ByteSize(it.capacity_bytes));
-        let (memory, budget) = (ByteSize(it.memory_used_bytes), ByteSize(it.memory_budget_bytes));
+        let used = ByteSize(it.resident_bytes);
+        let capacity = ByteSize(it.capacity_bytes);
+        let memory = ByteSize(it.memory_used_bytes);
+        let budget = ByteSize(it.memory_budget_bytes);
         ("cache", format!("{used} of {capacity} used; memory {memory} of {budget}"))
     }));
     let costs = worker.iter().flat_map(|it| &it.mounts).filter_map(|it| it.revalidation.as_ref());

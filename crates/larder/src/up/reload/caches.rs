@@ -28,7 +28,8 @@ pub(super) async fn apply(
     wanted: &[config::Cache],
     report: &mut ReloadReport,
 ) -> bool {
-    let (wanted, state) = (wanted.to_vec(), Arc::clone(&targets.state));
+    let wanted = wanted.to_vec();
+    let state = Arc::clone(&targets.state);
     let wanted = match unblock(move || resolve(&wanted, &state)).await {
         Ok(wanted) => wanted,
         Err(error) => {
@@ -59,7 +60,8 @@ pub(super) async fn apply(
         if wanted.iter().any(|cache| is_same(&old.path, &cache.path)) {
             continue;
         }
-        let (worker, path) = (Arc::clone(&targets.components.worker), old.path.clone());
+        let worker = Arc::clone(&targets.components.worker);
+        let path = old.path.clone();
         let removed = unblock(move || worker.remove_cache_directory(&path)).await;
         let outcome = removed.map(|()| "removed; `larder cache list` shows when it is drained");
         if record(report, &old.path, outcome.map(str::to_owned)) {

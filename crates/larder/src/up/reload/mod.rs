@@ -165,7 +165,8 @@ impl Reloader {
         });
         report.applied.extend(mounts.applied);
         report.refused.extend(mounts.refused);
-        let (worker, rules) = (Arc::clone(worker), rules::from_config(&new.config));
+        let worker = Arc::clone(worker);
+        let rules = rules::from_config(&new.config);
         if let Err(error) = unblock(move || worker.set_rules(rules)).await {
             report.refused.push(format!("{error}; keeping previous rules"));
             failed.push("[[rules]]");
