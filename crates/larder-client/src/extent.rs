@@ -39,7 +39,8 @@ pub(crate) fn is_in_page_cache(extent: &Extent, part: ByteRange) -> bool {
     if part.is_empty() {
         return true;
     }
-    let (first, last) = (from(part.start), from(part.end - 1));
+    let first = from(part.start);
+    let last = from(part.end - 1);
     let is_one_block = first / BLOCK_SIZE == last / BLOCK_SIZE;
     (first..=last).step_by(PROBE_STRIDE).all(is_in_memory) && (is_one_block || is_in_memory(last))
 }
@@ -88,7 +89,8 @@ async fn load_blocking(
     filled: usize,
     offset: u64,
 ) -> Result<(Buffer, usize)> {
-    let (file, _waiting) = (Arc::clone(file), request::wait(Wait::Disk));
+    let file = Arc::clone(file);
+    let _waiting = request::wait(Wait::Disk);
     unblock(move || {
         let filled = read_to_end(&file, buffer.as_mut_slice(), filled, offset);
         (buffer, filled)

@@ -62,7 +62,8 @@ impl MountTable {
 
     /// Replaces the set of mounts. The new mounts must already be registered with the worker.
     pub(crate) fn set_mounts(&self, mounts: Vec<MountRecord>) {
-        let (before, after) = (self.mounts(), ordered(mounts));
+        let before = self.mounts();
+        let after = ordered(mounts);
         *self.mounts.write() = Arc::clone(&after);
         for old in before.iter() {
             let change = match after.binary_search_by(|new| new.name.cmp(&old.name)) {

@@ -240,13 +240,16 @@ impl<'a> PageRun<'a> {
         let start = part.start - part.start % BLOCK_SIZE;
         let end = part.end.next_multiple_of(BLOCK_SIZE).min(page.end);
         let first = slice_length(ByteRange::new(page.start, start)) / BLOCK_SIZE as usize;
-        let (before, after) = (ByteRange::new(start, part.start), ByteRange::new(part.end, end));
+        let before = ByteRange::new(start, part.start);
+        let after = ByteRange::new(part.end, end);
         if before.is_empty() && after.is_empty() {
             return self.load(start, into) == into.len()
                 && verify_blocks(checksums, first, [&[], into, &[]]);
         }
-        let (mut front, mut back) = ([0; BLOCK_SIZE as usize], [0; BLOCK_SIZE as usize]);
-        let (front, back) = (&mut front[..slice_length(before)], &mut back[..slice_length(after)]);
+        let mut front = [0; BLOCK_SIZE as usize];
+        let mut back = [0; BLOCK_SIZE as usize];
+        let front = &mut front[..slice_length(before)];
+        let back = &mut back[..slice_length(after)];
         if let Some(map) = self.map {
             let [start, middle, end] = [start, part.start, part.end].map(|at| self.offset_of(at));
             return map.copy(start, front)
@@ -268,7 +271,8 @@ fn verify_blocks(
     first: usize,
     [front, middle, back]: [&[u8]; 3],
 ) -> bool {
-    let (mut front, mut rest) = (front, middle);
+    let mut front = front;
+    let mut rest = middle;
     let mut at = first;
     while !(front.is_empty() && rest.is_empty()) {
         let (mine, after) = rest.split_at((BLOCK_SIZE as usize - front.len()).min(rest.len()));
@@ -302,8 +306,10 @@ mod tests {
     #[test]
     fn corrupt_mapping_falls_back_to_the_file() {
         let bytes: Vec<u8> = (0..2 * PAGE_SIZE).map(|at| (at % 251) as u8).collect();
-        let (good, wrong) = (tempfile::tempfile(), tempfile::tempfile());
-        let (good, wrong) = (good.expect("a file"), wrong.expect("a file"));
+        let good = tempfile::tempfile();
+        let wrong = tempfile::tempfile();
+        let good = good.expect("a file");
+        let wrong = wrong.expect("a file");
         good.write_all_at(&bytes, 0).expect("written");
         wrong.write_all_at(&vec![0; bytes.len()], 0).expect("written");
         let wrong = Arc::new(OpenFile::new(wrong));

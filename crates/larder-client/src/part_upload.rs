@@ -80,7 +80,8 @@ impl PartUpload {
 
 /// Checks that `grant` may write `path`. Only a denial is logged.
 fn authorize(writer: &Writer, grant: &Grant, path: &Path) -> Result<()> {
-    let (mount, scope) = (path.mount.as_str(), Scope::File(path.key.as_str()));
+    let mount = path.mount.as_str();
+    let scope = Scope::File(path.key.as_str());
     writer.authorizer.reauthorize(grant, &AccessRequest { action: PUT, mount, scope })?;
     writer.authorizer.check_direct_write(grant, &path.mount)
 }

@@ -73,9 +73,12 @@ mod tests {
             ByteRange::new(start, start + random.below(10))
         };
         for _ in 0..100 {
-            let (mut set, mut bitmap) = (RangeSet::default(), [false; 100]);
+            let mut set = RangeSet::default();
+            let mut bitmap = [false; 100];
             for _ in 0..30 {
-                let (changed, asked, is_added) = (range(), range(), random.below(3) > 0);
+                let changed = range();
+                let asked = range();
+                let is_added = random.below(3) > 0;
                 if is_added {
                     set.insert(changed);
                 } else {

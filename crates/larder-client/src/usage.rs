@@ -195,7 +195,8 @@ mod tests {
 
     #[test]
     fn accounts_are_bounded_and_lose_no_reads() {
-        let (usage, caller) = (UsageTracker::default(), Caller::larder());
+        let usage = UsageTracker::default();
+        let caller = Caller::larder();
         let open = usage.account(&caller, "lake", "open/f");
         for at in 0..20_000 {
             usage.account(&caller, "lake", &format!("{at}/f")).observe(CacheOutcome::Miss, 1, 1);

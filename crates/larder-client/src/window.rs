@@ -179,7 +179,8 @@ impl WindowCache {
             .is_some_and(|previous| previous.requested.load(Ordering::Relaxed) & wanted == wanted);
         let requested = valid.map_or_else(Arc::default, |previous| Arc::clone(&previous.requested));
         requested.fetch_or(wanted, Ordering::Relaxed);
-        let (file, offset) = (Arc::downgrade(&extent.file), extent.offset);
+        let file = Arc::downgrade(&extent.file);
+        let offset = extent.offset;
         let bytes = offset..offset + range.length();
         let mappable = previous.as_ref().map(|previous| Arc::clone(&previous.mappable));
         let mappable = mappable.filter(|mappable| mappable.covers(&file, &bytes));

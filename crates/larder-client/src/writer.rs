@@ -56,10 +56,12 @@ impl Writer {
         &self,
         mount: &MountName,
     ) -> impl FnOnce(Result<T>) -> Result<T> + use<T> {
-        let (table, mount) = (Arc::clone(&self.mounts), mount.clone());
+        let table = Arc::clone(&self.mounts);
+        let mount = mount.clone();
         let before = table.mounts();
         move |result| {
-            let (written, after) = (result?, table.mounts());
+            let written = result?;
+            let after = table.mounts();
             let location = |all: &[MountRecord]| {
                 all.iter().find(|it| it.name == mount).map(MountRecord::location_id)
             };

@@ -137,7 +137,9 @@ async fn dataset(call: Call, PathParam(path): PathParam) -> JsonReply<DatasetRep
 
 /// Lists the pinned paths, and then those of the latest loads.
 async fn datasets(call: Call) -> Json<Vec<String>> {
-    let (jobs, viewer, mut seen) = (&call.context.jobs, Viewer::of(&call.caller), HashSet::new());
+    let jobs = &call.context.jobs;
+    let viewer = Viewer::of(&call.caller);
+    let mut seen = HashSet::new();
     let loads = jobs.reports().into_iter().rev().filter_map(|it| match it.job.work {
         JobKind::Load { path } if it.counters.files > 0 && !it.job.options.is_dry_run => Some(path),
         _ => None,
@@ -150,7 +152,8 @@ async fn datasets(call: Call) -> Json<Vec<String>> {
 
 async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<SnapshotInfo>> {
     check_visible(&call.caller, &path)?;
-    let (mount, viewer) = (path.mount, Viewer::of(&call.caller));
+    let mount = path.mount;
+    let viewer = Viewer::of(&call.caller);
     let mut lines = call.context.snapshots()?.submit(SnapshotRequest::List(mount.clone())).boxed();
     let mut all = Vec::new();
     while let Some(event) = lines.next().await {

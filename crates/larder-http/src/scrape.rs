@@ -103,7 +103,8 @@ impl MetricsExporter {
 /// credentials. It is therefore stable across restarts, and can't be reversed by guessing names.
 pub(crate) fn pseudonymize_snapshots(text: &str, filesystem: &Filesystem) -> String {
     const LABEL: &str = "mount=\"";
-    let (mounts, owners) = (filesystem.mounts(), filesystem.rights().owners());
+    let mounts = filesystem.mounts();
+    let owners = filesystem.rights().owners();
     let secret = owners.first().map_or("", |credentials| &credentials.secret_access_key);
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     // Reveal only the names of current ordinary mounts. A removed snapshot is no longer a mount,

@@ -60,7 +60,8 @@ pub(crate) async fn serve<L: Listener, T: Clone + Send + Sync + 'static>(
             next = next => next,
         };
         let service = TowerToHyperService::new(router.clone().layer(Extension(peer_info(&io))));
-        let (tls, watcher) = (tls.clone(), graceful.watcher());
+        let tls = tls.clone();
+        let watcher = graceful.watcher();
         spawn_service(async move {
             let served = async {
                 let io = match tls {

@@ -76,7 +76,8 @@ async fn time_request(
     let requester = requester.map(Requester::Address);
     let info = RequestInfo { front_end: FrontEnd::Http, class, operation, requester };
     let mut timer = RequestTimer::start(&tracker, info, || trace_parent(&head.headers));
-    let (method, body) = (head.method.clone(), TimedUpload::new(body, &mut timer));
+    let method = head.method.clone();
+    let body = TimedUpload::new(body, &mut timer);
     let end = body.end();
     let mut response = timer.run(pin!(next.run(Request::from_parts(head, Body::new(body))))).await;
     end.close_if_unread(response.headers_mut());

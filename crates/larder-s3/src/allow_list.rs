@@ -221,8 +221,8 @@ pub(crate) fn header_action(operation: Operation, name: &str) -> FieldAction {
 /// Returns the action for an `x-amz-*` header. `name` excludes the prefix.
 fn amz_header_action(operation: Operation, name: &str) -> FieldAction {
     use Operation::*;
-    let (creates, copies) =
-        (creates_object(operation), matches!(operation, CopyObject | UploadPartCopy));
+    let creates = creates_object(operation);
+    let copies = matches!(operation, CopyObject | UploadPartCopy);
     let setting = if let Resource(it) = operation { it.parameter } else { "" };
     let required = |applies| if applies { FieldAction::Forward } else { FieldAction::Reject };
     let customer_key = name.strip_prefix("copy-source-").unwrap_or(name);

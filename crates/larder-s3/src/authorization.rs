@@ -53,7 +53,8 @@ pub(crate) async fn authorize(
         return Ok(Grant::deferred(caller.clone()));
     };
     let mut grant = authorize_operation(state, caller, call, operation)?;
-    let (mount, key) = (call.address.bucket(), call.address.key());
+    let mount = call.address.bucket();
+    let key = call.address.key();
     let scope = if key.is_empty() { Scope::Mount } else { Scope::File(key) };
     for action in crate::extra_actions::actions(operation, &call.query, headers) {
         let access = AccessRequest { action, mount, scope };
@@ -72,8 +73,10 @@ fn authorize_operation(
     operation: Operation,
 ) -> Result<Grant> {
     use Operation::*;
-    let (filesystem, query, mount, key) =
-        (&state.filesystem, &call.query, call.address.bucket(), call.address.key());
+    let filesystem = &state.filesystem;
+    let query = &call.query;
+    let mount = call.address.bucket();
+    let key = call.address.key();
     let scope = match operation {
         ListObjects | ListObjectsV2 | ListObjectVersions | ListMultipartUploads => {
             Scope::Listing(query.get("prefix"), query.get("delimiter"))

@@ -184,8 +184,8 @@ mod tests {
         let mut keys = AccessKeys::new();
         let secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
         keys.insert("AKIAIOSFODNN7EXAMPLE", secret.into()).expect("valid key");
-        let (verifier, domains) =
-            (FastVerifier::new(keys, false), Domains::new(&["s3.amazonaws.com".into()]));
+        let verifier = FastVerifier::new(keys, false);
+        let domains = Domains::new(&["s3.amazonaws.com".into()]);
         let now = UnixMillis(1_369_353_600_000);
         Classifier { verifier: &verifier, domains: &domains, now }.classify(received.as_bytes())
     }
@@ -197,7 +197,8 @@ mod tests {
 
     #[test]
     fn simple_get_takes_the_fast_path() {
-        let (bucket, key) = ("examplebucket".into(), "test.txt".into());
+        let bucket = "examplebucket".into();
+        let key = "test.txt".into();
         let read = FastRead {
             length: EXAMPLE.len(),
             resource: "/test.txt".into(),

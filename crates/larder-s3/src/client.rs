@@ -89,7 +89,9 @@ impl ClientInfo {
         if let Some(entry) = &self.entry {
             entry.signed_by(&principal);
         }
-        let (address, transport, entry) = (self.address, self.transport, self.entry.clone());
+        let address = self.address;
+        let transport = self.transport;
+        let entry = self.entry.clone();
         Caller { address, transport, entry, ..Caller::new(FrontEndKind::S3, principal) }
     }
 }

@@ -106,7 +106,8 @@ impl S3Connection {
                 }
                 RequestClass::SlowRequest(length) => {
                     let head = received.split_to(length);
-                    let (context, shutdown) = (&self.context, &mut self.shutdown);
+                    let context = &self.context;
+                    let shutdown = &mut self.shutdown;
                     match slow_path::serve_one(context, socket, head, received, shutdown).await {
                         Some(back) => (socket, received) = back,
                         None => return,
@@ -162,7 +163,8 @@ impl S3Connection {
             let address = Some(&read.address);
             RequestHead { id: &id, method: "GET", target, user_agent, operation, address }
         });
-        let (shutdown, sent) = (&mut self.shutdown, SentReply::default());
+        let shutdown = &mut self.shutdown;
+        let sent = SentReply::default();
         FastExchange { socket, received, shutdown, client, id, sent }
             .serve(state, read, timer)
             .await

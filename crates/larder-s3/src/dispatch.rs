@@ -74,7 +74,8 @@ impl Dispatcher {
         let parent = || trace_parent(&parts.headers);
         let mut timer = timing::start(&self.state, operation, self.address, parent);
         timer.enter(|| call.iter().for_each(|call| timing::note_address(&call.address)));
-        let (method, body) = (parts.method.clone(), TimedUpload::new(body, &mut timer));
+        let method = parts.method.clone();
+        let body = TimedUpload::new(body, &mut timer);
         let reply = timer.run(pin!(self.build_reply(parts, body, call))).await;
         Ok(time_reply(timer, &method, reply, Body::http_body_unsync))
     }
@@ -86,7 +87,8 @@ impl Dispatcher {
         body: TimedUpload<Incoming>,
         mut call: Option<S3Call>,
     ) -> Reply {
-        let (is_empty, end) = (body.is_end_stream(), body.end());
+        let is_empty = body.is_end_stream();
+        let end = body.end();
         // Close the connection after an empty request with `Expect`. hyper sends no `100 Continue`
         // for an empty body, so Botocore may misread the next reply on the connection and hang for
         // a minute.
@@ -99,7 +101,8 @@ impl Dispatcher {
         let call = call.map(Arc::new);
         let operation = call.as_ref().and_then(|call| call.operation);
         let audit = client.entry.map(|entry| S3Audit::new(entry, operation, &parts.headers));
-        let (method, uri) = (parts.method.clone(), parts.uri.clone());
+        let method = parts.method.clone();
+        let uri = parts.uri.clone();
         let allowed = self.check_head(call.as_deref(), &parts);
         let source = crate::source::source_bucket(&parts.headers).unwrap_or_default();
         let origin = parts.headers.get(header::ORIGIN).cloned();
@@ -205,7 +208,9 @@ impl Dispatcher {
     ) -> Option<((Operation, &'a S3Call), Caller)> {
         let operation = call?.operation.filter(|operation| !operation.is_forwarded())?;
         let Parts { method, uri, headers, .. } = parts;
-        let (method, path, query) = (method.as_str(), uri.path(), uri.query().unwrap_or(""));
+        let method = method.as_str();
+        let path = uri.path();
+        let query = uri.query().unwrap_or("");
         let request = RequestParts { method, path, query, fields: headers, empty };
         let signer = self.verifier.signer(&request, self.state.filesystem.clock().now())?;
         call.map(|call| ((operation, call), call.client.caller(signer)))

@@ -36,7 +36,8 @@ impl ErrorReply {
         code: impl Into<Cow<'static, str>>,
         message: impl Into<String>,
     ) -> Self {
-        let (code, message) = (code.into(), message.into());
+        let code = code.into();
+        let message = message.into();
         Self { status, code, message, fields: Vec::new(), headers: Vec::new() }
     }
 

@@ -88,7 +88,8 @@ impl FastExchange<'_> {
     }
 
     async fn reply(&mut self, state: &S3State, caller: &Caller, read: &FastRead) -> io::Result<()> {
-        let (address, range) = (&read.address, read.range.as_ref());
+        let address = &read.address;
+        let range = read.range.as_ref();
         let result =
             self.unless_disconnected(pin!(object::get_fast(state, caller, address, range))).await?;
         let operation = Some(Operation::GetObject);

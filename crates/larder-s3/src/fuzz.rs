@@ -105,7 +105,8 @@ pub fn http(input: &[u8]) -> bool {
     assert_eq!(range, read.range.map(|(_, span)| span));
     match parse_with_s3s(head, Depth::Operation) {
         Ok(parsed) => {
-            let (bucket, key) = (read.address.bucket(), read.address.key());
+            let bucket = read.address.bucket();
+            let key = read.address.key();
             assert_eq!(parsed.operation, format!("GetObject {:?}", Some((bucket, key))));
             assert_eq!(parsed.principal, read.principal);
         }
@@ -159,7 +160,9 @@ fn assert_harmless(error: &str) {
 }
 
 fn signer(head: &Parts, now: UnixMillis) -> Option<Principal> {
-    let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query());
+    let method = head.method.as_str();
+    let path = head.uri.path();
+    let query = head.uri.query();
     let query = query.unwrap_or_default();
     let request = RequestParts { method, path, query, fields: &head.headers, empty: true };
     SETUP.verifier.signer(&request, now)
@@ -181,7 +184,8 @@ fn signed(input: &[u8], now: UnixMillis) -> Vec<u8> {
 
 fn signature(text: &str) -> Option<String> {
     let mut words = text.split_whitespace();
-    let (method, target) = (words.next()?, words.next()?);
+    let method = words.next()?;
+    let target = words.next()?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let header = |name: &str| {
         let mut fields = text.lines().skip(1).filter_map(|line| line.split_once(':'));
@@ -191,7 +195,8 @@ fn signature(text: &str) -> Option<String> {
         let value = text.split_once(name)?.1.split([',', '&', ' ', '\r', '\n']).next()?;
         Some(value.replace("%2F", "/").replace("%3B", ";"))
     };
-    let (names, credential) = (field("SignedHeaders=")?, field("Credential=")?);
+    let names = field("SignedHeaders=")?;
+    let credential = field("Credential=")?;
     let (instant, payload) = match field("X-Amz-Date=") {
         Some(instant) => (instant, "UNSIGNED-PAYLOAD"),
         None => (header("x-amz-date")?.to_owned(), header("x-amz-content-sha256")?),
@@ -248,7 +253,8 @@ struct S3sRequest {
 
 /// Returns the request as parsed by s3s, or the error document if s3s rejects it.
 fn parse_with_s3s(head: &Parts, depth: Depth) -> Result<S3sRequest, String> {
-    let (mut head, parsed) = (head.clone(), Arc::new(OnceLock::<S3sRequest>::new()));
+    let mut head = head.clone();
+    let parsed = Arc::new(OnceLock::<S3sRequest>::new());
     head.extensions.insert(depth);
     head.extensions.insert(Arc::clone(&parsed));
     let reply = SETUP.runtime.block_on(SETUP.s3s.call(Request::from_parts(head, Body::empty())));
@@ -307,7 +313,8 @@ struct Setup {
 
 impl Setup {
     fn new() -> Self {
-        let (mut keys, domains) = (AccessKeys::new(), Domains::new(&["s3.test".to_owned()]));
+        let mut keys = AccessKeys::new();
+        let domains = Domains::new(&["s3.test".to_owned()]);
         keys.insert(ACCESS_KEY, SECRET.to_owned()).expect("valid key");
         let mut s3s = S3ServiceBuilder::new(Recorder);
         s3s.set_auth(keys.clone());
@@ -333,7 +340,8 @@ pub fn batch(input: &[u8]) -> bool {
         let path = json.as_str().or(json["path"].as_str()).expect("an entry has a path");
         assert_eq!(entry.path().ok(), path.parse().ok().filter(|_| !entry.parts().1.is_empty()));
         assert_eq!(entry.etag.as_deref(), json["etag"].as_str());
-        let (offset, length) = (json["offset"].as_i64().unwrap_or(0), json["length"].as_u64());
+        let offset = json["offset"].as_i64().unwrap_or(0);
+        let length = json["length"].as_u64();
         let start = offset.clamp(-100, 100).unsigned_abs();
         let start = if offset < 0 { 100 - start } else { start };
         let expected = start..start.saturating_add(length.unwrap_or(100)).min(100);

@@ -54,7 +54,9 @@ impl GatheredBody {
 
     /// Takes frames until they hold `limit` bytes, the body waits, or it ends.
     fn gather(&mut self, limit: usize, context: &mut Context<'_>) -> Pieces {
-        let (mut pieces, mut copied, mut length) = (Pieces::default(), BytesMut::new(), 0);
+        let mut pieces = Pieces::default();
+        let mut copied = BytesMut::new();
+        let mut length = 0;
         while length < limit && self.end.is_none() {
             match Pin::new(&mut self.body).poll_frame(context) {
                 Poll::Pending => break,

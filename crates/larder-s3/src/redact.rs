@@ -70,7 +70,8 @@ pub(crate) fn redact(record: &MountRecord, text: &str) -> String {
 /// characters and `name` together, or `None` to leave them unchanged.
 fn replace(text: &str, name: &str, make: impl Fn(&str) -> Option<String>) -> String {
     let is_letter = |c: char| c.is_alphanumeric() || c == '-' || c == '_';
-    let (mut result, mut rest) = (String::with_capacity(text.len()), text);
+    let mut result = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once(name) {
         result.push_str(before);
         let is_longer = (result.ends_with(is_letter) && name.starts_with(is_letter))

@@ -125,7 +125,8 @@ impl S3FrontEnd {
         let mut connections = JoinSet::new();
         // `pending` is an accepted connection that is waiting for a free slot; `evicted` counts the
         // connections evicted to make room for it.
-        let (mut pending, mut evicted) = (None, 0);
+        let mut pending = None;
+        let mut evicted = 0;
         loop {
             if connections.len() < connections_max
                 && let Some(stream) = pending.take()
@@ -137,7 +138,8 @@ impl S3FrontEnd {
                     ShutdownSignal::new(&signal),
                     idle.clone(),
                 );
-                let (socket, closing) = (self.socket(stream), ShutdownSignal::new(&signal));
+                let socket = self.socket(stream);
+                let closing = ShutdownSignal::new(&signal);
                 let connection = connections.spawn(async move {
                     let socket = tokio::select! {
                         biased;
@@ -204,7 +206,8 @@ impl S3FrontEnd {
             tracing::debug!(%error, "failed to set TCP_NODELAY on s3 connection");
         }
         let tls = self.settings.tls.clone().map(TlsAcceptor::from);
-        let (clock, stall) = (self.clock.clone(), self.settings.write_stall());
+        let clock = self.clock.clone();
+        let stall = self.settings.write_stall();
         async move {
             let stream = match tls {
                 None => Either::Left(stream),
@@ -221,7 +224,8 @@ impl S3FrontEnd {
         let idle_timeout = self.settings.idle_timeout();
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(idle_timeout).max_buf_size(BUFFER_MAX);
-        let (dispatcher, clock) = (self.dispatcher.clone(), self.clock.clone());
+        let dispatcher = self.dispatcher.clone();
+        let clock = self.clock.clone();
         ConnectionContext { dispatcher, builder, clock, idle_timeout }
     }
 }

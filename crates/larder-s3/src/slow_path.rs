@@ -128,7 +128,8 @@ fn service(
     Future = ReplyFuture,
 > + Unpin
 + use<> {
-    let (dispatcher, is_last) = (dispatcher.clone(), shutdown.watch_keep_alive());
+    let dispatcher = dispatcher.clone();
+    let is_last = shutdown.watch_keep_alive();
     service_fn(move |request| -> ReplyFuture {
         let is_last = is_last.clone();
         Box::pin(dispatcher.clone().handle(request).map_ok(move |mut reply| {

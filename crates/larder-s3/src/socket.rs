@@ -83,7 +83,8 @@ impl ClientSocket {
         length: usize,
         send: impl Fn(BorrowedFd<'_>, usize) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        let (stream, mut sent) = (self.unencrypted()?, 0);
+        let stream = self.unencrypted()?;
+        let mut sent = 0;
         let result = stream.try_io(Interest::WRITABLE, || {
             while sent < length {
                 match send(stream.as_fd(), sent)? {

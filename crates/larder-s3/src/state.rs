@@ -109,7 +109,8 @@ impl S3State {
         domains: Domains,
         settings: &Settings,
     ) -> Self {
-        let (via, cors) = (settings.via.clone(), Cors::new(&settings.cors_origins));
+        let via = settings.via.clone();
+        let cors = Cors::new(&settings.cors_origins);
         let requests = &filesystem.metrics().front_end_requests;
         let served = operation::ALL
             .iter()

@@ -46,8 +46,8 @@ pub(crate) async fn handle(
     call: &S3Call,
     request: S3Request<Body>,
 ) -> Result<Reply, ErrorReply> {
-    let (caller, credentials) =
-        (client::authenticated_caller(state, call, &request)?, client::credentials_of(&request));
+    let caller = client::authenticated_caller(state, call, &request)?;
+    let credentials = client::credentials_of(&request);
     let signer = credentials.ok_or_else(|| ErrorReply::denied("This request must be signed"));
     let body = Limited::new(request.input, BODY_MAX).collect().await;
     let body =
@@ -64,7 +64,8 @@ pub(crate) async fn handle(
     match action {
         "GetCallerIdentity" => identify(&caller, &signer?, &mut result),
         "AssumeRole" => {
-            let (own, mut session) = (signer?, session(state, &params, ROLE_LIFETIME)?);
+            let own = signer?;
+            let mut session = session(state, &params, ROLE_LIFETIME)?;
             let parent = assume(state, &caller, own, role, &mut session)?;
             issue(&session, &parent, role, &mut result)?;
         }
@@ -111,15 +112,16 @@ fn assume(
     role: &str,
     session: &mut Session,
 ) -> Result<Credentials, ErrorReply> {
-    let (target, requester) =
-        (state.filesystem.rights().named_identity(role), state.filesystem.identity(caller));
+    let target = state.filesystem.rights().named_identity(role);
+    let requester = state.filesystem.identity(caller);
     match (requester, target.key()) {
         (None, Some(key)) => Ok(key.credentials().clone()),
         (None, None) if session.policy.is_none() => Err(no_role(role)),
         (Some(requester), Some(key))
             if requester.name() != role && requester.session().is_none() =>
         {
-            let (context, now) = (caller.context(), state.filesystem.clock().now());
+            let context = caller.context();
+            let now = state.filesystem.clock().now();
             let decision =
                 requester.key().map(|it| it.authorize_sts(action::ASSUME, role, &context, now));
             enforce(state, caller, (action::ASSUME, role), decision.unwrap_or_default())?;
@@ -147,7 +149,8 @@ fn permit_own_session(
         ));
     }
     let key = identity.key().ok_or_else(|| ErrorReply::denied("This key was removed"))?;
-    let (context, now) = (caller.context(), state.filesystem.clock().now());
+    let context = caller.context();
+    let now = state.filesystem.clock().now();
     let named = role.map_or((action::GET_SESSION_TOKEN, &*key.name), |it| (action::ASSUME, it));
     for (action, role) in [named, (action::ASSUME, &*key.name)] {
         let decision = key.authorize_sts(action, role, &context, now);
@@ -182,7 +185,8 @@ fn session(
     let seconds = seconds.filter(|it| (1..=max_s).contains(it));
     let seconds = seconds
         .ok_or_else(|| invalid(&format!("DurationSeconds must be between 1 and {max_s}")))?;
-    let (name, policy) = (params.get("RoleSessionName").unwrap_or("session"), params.get("Policy"));
+    let name = params.get("RoleSessionName").unwrap_or("session");
+    let policy = params.get("Policy");
     if name.len() > 64 || policy.is_some_and(|it| it.len() > POLICY_MAX) {
         return Err(invalid("RoleSessionName is limited to 64 bytes, and Policy to 8 KiB"));
     }

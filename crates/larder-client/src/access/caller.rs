@@ -69,7 +69,8 @@ impl Caller {
 
     /// Returns the context against which policy conditions are evaluated.
     pub fn context(&self) -> RequestContext {
-        let (address, transport) = (self.address, self.transport);
+        let address = self.address;
+        let transport = self.transport;
         RequestContext { address, transport, headers: self.headers.clone() }
     }
 

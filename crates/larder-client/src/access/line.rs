@@ -143,7 +143,8 @@ mod tests {
     #[test]
     fn any_text_round_trips_on_one_line() {
         for letter in (0..0x2100).filter_map(char::from_u32) {
-            let (text, mut bytes) = (format!("a{letter}b"), b"{\"n\":0".to_vec());
+            let text = format!("a{letter}b");
+            let mut bytes = b"{\"n\":0".to_vec();
             LineWriter(&mut bytes).joined("key", &["x", &text]);
             bytes.push(b'}');
             let read: serde_json::Value = serde_json::from_slice(&bytes).expect("JSON");

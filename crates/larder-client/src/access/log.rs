@@ -65,7 +65,8 @@ impl AccessLog {
         let writer = writer.map_err(|error| {
             Error::exhausted("cannot start the access log thread").with_source(error)
         })?;
-        let (clock, metrics) = (clock.clone(), Arc::clone(metrics));
+        let clock = clock.clone();
+        let metrics = Arc::clone(metrics);
         Ok(Self { clock, metrics, lines, writer: Mutex::new(Some(writer)) })
     }
 
@@ -123,7 +124,8 @@ impl LineBuffer {
 /// Returns the start of a line, including the RFC 3339 time with millisecond precision.
 fn line_prefix(now: UnixMillis) -> String {
     let time = time::UtcDateTime::from(now.to_system_time());
-    let (date, (hour, minute, second, millis)) = (time.date(), time.as_hms_milli());
+    let date = time.date();
+    let (hour, minute, second, millis) = time.as_hms_milli();
     format!(r#"{{"time":"{date}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z""#)
 }
 

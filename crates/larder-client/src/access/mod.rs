@@ -227,7 +227,8 @@ impl AccessRecord {
     /// Records the version that was found.
     pub(crate) fn record_version(&mut self, status: &FileStatus, outcome: CacheOutcome) {
         if let Some(details) = &mut self.0 {
-            let (length, version) = (status.length, status.version.clone());
+            let length = status.length;
+            let version = status.version.clone();
             details.found = Some(FoundVersion { length, version, outcome, live: None });
         }
     }
@@ -259,7 +260,8 @@ impl Drop for CallDetails {
         if let Some(FoundVersion { outcome, live: Some(live), .. }) = &mut self.found {
             *outcome = *live.lock();
         }
-        let (missed, sent) = (*self.bytes_missed.get_mut(), *self.bytes_sent.get_mut());
+        let missed = *self.bytes_missed.get_mut();
+        let sent = *self.bytes_sent.get_mut();
         if let Some(found) = self.found.as_mut().filter(|_| missed > 0) {
             let outcome = if missed < sent { CacheOutcome::Part } else { CacheOutcome::Miss };
             found.outcome = found.outcome.max(outcome);

@@ -19,7 +19,8 @@ pub(crate) struct KeyPermissions {
 impl ReadPermissions for KeyPermissions {
     /// A permission that depends on the client's address does not count, since that is unknown.
     fn may_read(&self, key: &str, path: &Path) -> bool {
-        let (mount, name) = (path.mount.as_str(), path.key.name());
+        let mount = path.mount.as_str();
+        let name = path.key.name();
         let action = Action::Read.iam_action(path.key.as_str());
         let request = AccessRequest { action, mount, scope: Scope::File(name) };
         let context = RequestContext { transport: Transport::Tls, ..RequestContext::default() };

@@ -41,7 +41,8 @@ pub(crate) struct TransferLimiter {
 impl TransferLimiter {
     pub(crate) fn new(resources: &Resources, authorizer: &Arc<Authorizer>) -> Arc<Self> {
         let Resources { mounts, clock, .. } = resources.clone();
-        let (worker, authorizer) = (Arc::clone(&resources.worker.loads), Arc::clone(authorizer));
+        let worker = Arc::clone(&resources.worker.loads);
+        let authorizer = Arc::clone(authorizer);
         Arc::new(Self { worker, mounts, clock, authorizer })
     }
 

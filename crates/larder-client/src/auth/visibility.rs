@@ -67,8 +67,11 @@ impl Visibility {
         let Some(identity) = self.authorizer.identity(caller) else {
             return Ok(LookupGrant { grant, shows_file: true });
         };
-        let (mount, key, context) = (file.mount.as_str(), file.key.as_str(), caller.context());
-        let (above, below) = (&key[..key.rfind('/').map_or(0, |at| at + 1)], format!("{key}/"));
+        let mount = file.mount.as_str();
+        let key = file.key.as_str();
+        let context = caller.context();
+        let above = &key[..key.rfind('/').map_or(0, |at| at + 1)];
+        let below = format!("{key}/");
         let listing =
             AccessRequest { action: LIST, mount, scope: Scope::Listing(Some(above), Some("/")) };
         let of_file = |action| AccessRequest { action, mount, scope: Scope::File(key) };

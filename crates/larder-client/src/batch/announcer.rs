@@ -138,7 +138,9 @@ impl Announcer {
     ) -> AnnouncementReply {
         // Without the request's log entry, each denial gets a line of its own.
         let caller = Arc::new(Caller { entry: None, ..caller.clone() });
-        let (mut admitted, mut rejected, mut mounts) = (Vec::new(), Vec::new(), HashMap::new());
+        let mut admitted = Vec::new();
+        let mut rejected = Vec::new();
+        let mut mounts = HashMap::new();
         for (index, (path, span)) in entries.into_iter().enumerate() {
             coop::consume_budget().await;
             match self.admit(&caller, &path, &mut mounts).await {
@@ -150,12 +152,14 @@ impl Announcer {
             }
         }
         // The temporary keys of a named key share its turn, but not its queues.
-        let (identity, principal) =
-            (self.authorizer.identity(&caller), caller.principal.to_string());
+        let identity = self.authorizer.identity(&caller);
+        let principal = caller.principal.to_string();
         let key = identity.as_ref().map_or(&*principal, |it| it.name()).to_owned();
         let id = QueueId { key, name: format!("{principal} {queue}") };
         let quota = identity.and_then(|it| it.limits().cache_bytes);
-        let (mut state, now, mut overflow) = (self.state.lock(), self.clock.elapsed(), Vec::new());
+        let mut state = self.state.lock();
+        let now = self.clock.elapsed();
+        let mut overflow = Vec::new();
         if replace {
             state.queues.clear(&id);
         }
@@ -211,7 +215,8 @@ impl Announcer {
     /// Starts prefetches as the queues allow, until no queue is left.
     async fn dispatch(self: Arc<Self>) {
         let mut running = JoinSet::new();
-        let (mut swept_at, mut interval) = (None, SWEEP_INTERVAL_MIN);
+        let mut swept_at = None;
+        let mut interval = SWEEP_INTERVAL_MIN;
         loop {
             let now = self.clock.elapsed();
             if swept_at.is_none_or(|then| now >= then + interval) {
@@ -247,8 +252,8 @@ impl Announcer {
     /// Takes the next entry, with the receiver that tells when it is cancelled.
     fn start_next(&self) -> Option<(Ticket, AnnouncedFile, watch::Receiver<()>)> {
         let mut state = self.state.lock();
-        let ((ticket, file), (cancel, cancelled)) =
-            (state.queues.start_next()?, watch::channel(()));
+        let (ticket, file) = state.queues.start_next()?;
+        let (cancel, cancelled) = watch::channel(());
         state.running.retain(|(_, cancel)| !cancel.is_closed());
         state.running.push((file.path.clone(), cancel));
         Some((ticket, file, cancelled))
@@ -274,7 +279,8 @@ impl Announcer {
 
 impl InFlight {
     async fn run(mut self, file: AnnouncedFile, mut cancelled: watch::Receiver<()>) {
-        let (announcer, path) = (Arc::clone(&self.announcer), file.path.clone());
+        let announcer = Arc::clone(&self.announcer);
+        let path = file.path.clone();
         tokio::select! {
             biased;
             _ = cancelled.changed() => {}

@@ -148,7 +148,8 @@ impl<T> Queues<T> {
 
     /// Takes the entry to prefetch next, from the key with the fewest prefetches in flight.
     pub(super) fn start_next(&mut self) -> Option<(Ticket, T)> {
-        let (keys, unread_max) = (self.keys.len(), self.unread_max);
+        let keys = self.keys.len();
+        let unread_max = self.unread_max;
         // Shares shrink as keys arrive, so what was fetched under earlier shares can exceed the
         // limit.
         let queues = self.keys.values().flat_map(|key| key.queues.values());
@@ -230,7 +231,8 @@ impl<T> Queues<T> {
 
 impl<T> KeyQueues<T> {
     fn new() -> Self {
-        let (queues, unread_max) = (BTreeMap::new(), u64::MAX);
+        let queues = BTreeMap::new();
+        let unread_max = u64::MAX;
         Self { queues, unread_max, waiting: 0, memory: 0, in_flight: 0, last_turn: 0 }
     }
 
@@ -364,8 +366,10 @@ mod tests {
 
     #[test]
     fn all_memory_returns_after_any_sequence_of_calls() {
-        let (mut queues, random) = (queues(64 * MIB), Random::seeded(1));
-        let (mut now, mut tickets) = (START, Vec::new());
+        let mut queues = queues(64 * MIB);
+        let random = Random::seeded(1);
+        let mut now = START;
+        let mut tickets = Vec::new();
         for step in 0..20_000 {
             let id = id(&random.below(3).to_string(), &random.below(3).to_string());
             match random.below(20) {

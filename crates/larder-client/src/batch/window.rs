@@ -130,7 +130,8 @@ where
         entry: impl Future<Output = T> + Send + 'static,
         has_waited: bool,
     ) -> Started<T> {
-        let (memory, (turn, its_turn)) = (Arc::clone(&self.memory), oneshot::channel());
+        let memory = Arc::clone(&self.memory);
+        let (turn, its_turn) = oneshot::channel();
         let task = TaskKind::Request.spawn(inherit(async move {
             let mut entry = entry.await;
             tokio::select! {
@@ -166,7 +167,8 @@ mod tests {
 
     /// Returns how many of 1,000 entries are started while entry `slow` waits.
     async fn started_behind(slow: u64, memory: &Arc<BatchMemory>) -> u64 {
-        let (started, release) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
+        let started = Arc::new(AtomicU64::new(0));
+        let release = Arc::new(Notify::new());
         let entries = (0..1_000).map(|number| {
             started.fetch_add(1, Ordering::Relaxed);
             let release = Arc::clone(&release);
@@ -177,7 +179,8 @@ mod tests {
                 Numbered(number)
             }
         });
-        let (mut window, mut behind) = (BatchWindow::new(Arc::clone(memory), entries), 0);
+        let mut window = BatchWindow::new(Arc::clone(memory), entries);
+        let mut behind = 0;
         for number in 0..1_000 {
             let mut next = std::pin::pin!(coop::unconstrained(window.next()));
             if number == slow {

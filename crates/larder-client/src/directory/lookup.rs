@@ -61,7 +61,8 @@ impl DirectoryTree {
         on_opaque: OnOpaque,
     ) -> Result<LookupResult> {
         let wanted = format!("{}{name}", directory.key);
-        let (hides_parent, hides_name) = (AtomicBool::new(false), AtomicBool::new(false));
+        let hides_parent = AtomicBool::new(false);
+        let hides_name = AtomicBool::new(false);
         let by_listing = async {
             let listed = self.find_listed(directory, name, freshness).await;
             match listed.inspect_err(|it| hides_parent.store(it.is_by_store_policy(), Relaxed))? {
@@ -130,7 +131,8 @@ impl DirectoryTree {
         first: impl Future<Output = Result<LookupResult>>,
         second: impl Future<Output = Result<LookupResult>>,
     ) -> (Result<LookupResult>, Winner) {
-        let (mut first, mut second) = (pin!(first), pin!(second));
+        let mut first = pin!(first);
+        let mut second = pin!(second);
         let mut has_second_failed = false;
         let delayed = async {
             self.clock.sleep(HEDGE_AFTER).await;

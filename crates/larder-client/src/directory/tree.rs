@@ -217,7 +217,8 @@ impl DirectoryTree {
     fn list_in_background(&self, directory: &Path, wanted: &str) {
         let start = self.siblings.page_of(directory, wanted).unwrap_or(ListStart::Beginning);
         let request = ListRequest::for_directory(directory, start.clone());
-        let (worker, siblings) = (Arc::clone(&self.worker), Arc::clone(&self.siblings));
+        let worker = Arc::clone(&self.worker);
+        let siblings = Arc::clone(&self.siblings);
         let directory = directory.clone();
         TaskKind::Prefetch.spawn(async move {
             if let Ok(reply) = worker.fetch_page(request).await {

@@ -220,7 +220,8 @@ impl Filesystem {
         if let Some(attributes) = attributes.as_ref().filter(|_| from.mount != to.mount) {
             return Ok(Carried::whole(attributes.clone()));
         }
-        let (route, own) = (self.route(from, to)?, source.attributes.as_deref());
+        let route = self.route(from, to)?;
+        let own = source.attributes.as_deref();
         let mut attributes = attributes.as_ref().or(own).cloned().unwrap_or_default();
         let lookups = Lookups { acl: true, ..Lookups::default() };
         attributes
@@ -234,7 +235,8 @@ impl Filesystem {
     }
 
     fn route(&self, from: &Path, to: &Path) -> Result<Route> {
-        let (from, to) = (self.store_profile(&from.mount)?, self.store_profile(&to.mount)?);
+        let from = self.store_profile(&from.mount)?;
+        let to = self.store_profile(&to.mount)?;
         let mut route = Route::between(&from, &to);
         // One file has no options, so it takes along whatever the two stores share.
         route.with_storage_class = true;

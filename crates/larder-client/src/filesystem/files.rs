@@ -209,7 +209,8 @@ impl Filesystem {
 
     /// Returns the file that `LocalFiles::local_file` would verify.
     pub async fn unverified_local_file(&self, handle: &FileHandle) -> Option<Arc<OpenFile>> {
-        let (path, status) = (handle.path().clone(), handle.status().clone());
+        let path = handle.path().clone();
+        let status = handle.status().clone();
         Some(self.worker.reads.whole_file(WholeFileRequest { path, status }).await.ok()??.file)
     }
 

@@ -135,7 +135,8 @@ impl Filesystem {
         let attempt = move || async move {
             match self.find_own(path, id).await? {
                 Some(own) => {
-                    let (grant, own) = (Grant::internal(), RemovalCondition::JustSeen(own.version));
+                    let grant = Grant::internal();
+                    let own = RemovalCondition::JustSeen(own.version);
                     let removal = Removal { only_if: own, is_bulk: false };
                     match self.writer.remove(&grant, path.clone(), removal).await {
                         Err(error) if error.kind() == ErrorKind::Stale => Ok(()),

@@ -101,7 +101,8 @@ impl Filesystem {
             clock,
             metrics,
         };
-        let (rights, mounts) = (Arc::clone(&resources.rights), Arc::clone(&resources.mounts));
+        let rights = Arc::clone(&resources.rights);
+        let mounts = Arc::clone(&resources.mounts);
         resources.worker.loads.set_read_permissions(Arc::new(KeyPermissions { rights, mounts }));
         let authorizer = Authorizer::new(&resources);
         let delegated = DelegatedAuth::new(&resources, &authorizer);

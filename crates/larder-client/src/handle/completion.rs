@@ -41,7 +41,8 @@ impl FileCompleter {
     /// Counts the reads of `handle` from now on. Starts to complete the file if that is due and
     /// the scheduler admits it; otherwise a later open does.
     pub(super) fn record_open(&self, handle: &FileHandle) {
-        let (id, length) = (handle.content.id, handle.content.length);
+        let id = handle.content.id;
+        let length = handle.content.length;
         let counter = self.read_bytes.get(&id).unwrap_or_else(|| {
             let counter = Arc::<AtomicU64>::default();
             self.read_bytes.insert(id, Arc::clone(&counter));
@@ -59,7 +60,8 @@ impl FileCompleter {
     }
 
     fn is_worth_completing(&self, content: FileContent) -> bool {
-        let (length, worker) = (content.length, &self.prefetcher.worker);
+        let length = content.length;
+        let worker = &self.prefetcher.worker;
         length <= worker.cache_capacity() / CAPACITY_DIVISOR
             && (length.div_ceil(2)..length).contains(&worker.cached_bytes(content))
     }
@@ -67,11 +69,14 @@ impl FileCompleter {
     /// Loads one part after another. Stops once the file has lost pages, because it was evicted,
     /// freed or replaced.
     fn complete(&self, handle: &FileHandle) -> impl Future<Output = ()> + use<> {
-        let (path, status, content) = (handle.path.clone(), handle.status.clone(), handle.content);
+        let path = handle.path.clone();
+        let status = handle.status.clone();
+        let content = handle.content;
         let key = handle.guard.as_ref().and_then(TransferGuard::key_name).map(str::to_owned);
         let prefetcher = Arc::clone(&self.prefetcher);
         async move {
-            let (worker, mut cached) = (&prefetcher.worker, 0);
+            let worker = &prefetcher.worker;
+            let mut cached = 0;
             for start in (0..content.length.div_ceil(PART)).map(|part| part * PART) {
                 let before = std::mem::replace(&mut cached, worker.cached_bytes(content));
                 if cached < before.max(content.length / 2) {

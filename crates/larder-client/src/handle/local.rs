@@ -213,7 +213,8 @@ impl LocalFiles {
     /// statistics count all its bytes as served, and the cache size advice counts one read of the
     /// entire file.
     pub async fn count_local(&self, handle: &FileHandle) {
-        let (path, status) = (handle.path().clone(), handle.status().clone());
+        let path = handle.path().clone();
+        let status = handle.status().clone();
         self.metrics.passthrough_bytes.inc_by(status.length);
         let counted = self.worker.record_whole_file_read(WholeFileRequest { path, status });
         let counted = self.worker.with_timeout(counted).await;
@@ -228,7 +229,8 @@ impl LocalFiles {
         medium: ReadMedium,
         accepts: impl FnOnce(&File) -> bool,
     ) -> Result<Option<LocalFile>> {
-        let (path, status) = (handle.path().clone(), handle.status().clone());
+        let path = handle.path().clone();
+        let status = handle.status().clone();
         let length = status.length;
         let whole = self.worker.whole_file(WholeFileRequest { path, status });
         let whole = self.worker.with_timeout(whole).await?;
@@ -282,7 +284,8 @@ impl LocalFiles {
 
     /// Checks the end of a Parquet file, because no read of it will pass through this process.
     fn check_footer(&self, handle: &FileHandle, file: &File) {
-        let (length, mut tail) = (handle.status().length, [0; 8]);
+        let length = handle.status().length;
+        let mut tail = [0; 8];
         if read_from_memory(file, length.saturating_sub(8), &mut tail) {
             self.corrupt_parquet.check_footer(handle.path(), length, length, &tail);
         }
@@ -301,7 +304,8 @@ impl LocalFiles {
             return;
         }
         drop(running);
-        let (checked, clock) = (Arc::clone(&self.checked), self.clock.clone());
+        let checked = Arc::clone(&self.checked);
+        let clock = self.clock.clone();
         TaskKind::Maintenance.spawn_blocking(move || {
             let begun = clock.elapsed();
             let found = check(&extent, medium);
@@ -395,7 +399,8 @@ fn check(extent: &Extent, medium: ReadMedium) -> CheckResult {
     let proc_path = format!("/proc/self/fd/{}", extent.file.as_raw_fd());
     let disk = (medium == ReadMedium::Disk)
         .then(|| File::options().read(true).custom_flags(libc::O_DIRECT).open(proc_path));
-    let (mut bad, mut start) = (Vec::new(), 0);
+    let mut bad = Vec::new();
+    let mut start = 0;
     while start < extent.range.end {
         let step = ByteRange::new(start, (start + STEP).min(extent.range.end));
         let wanted = length(step.length());

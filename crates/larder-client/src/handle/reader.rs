@@ -133,7 +133,8 @@ impl HandleReader {
     /// Reads `range` through windows in the shared cache, which other handles may have added.
     /// Returns whether it succeeded.
     fn read_windows(&self, handle: &FileHandle, range: ByteRange, into: &mut [u8]) -> bool {
-        let (mut at, mut rest) = (range.start, into);
+        let mut at = range.start;
+        let mut rest = into;
         let length = handle.status.length;
         let size = window::size(length);
         while at < range.end {
@@ -177,7 +178,8 @@ impl HandleReader {
         into: &mut [u8],
     ) -> Result<()> {
         let mut rest = range;
-        let (mut suspects, mut retries) = (Vec::new(), CorruptionRetries::default());
+        let mut suspects = Vec::new();
+        let mut retries = CorruptionRetries::default();
         loop {
             let request = handle.request(rest, ahead, take(&mut suspects));
             let ReadReply { head, body } =
@@ -215,7 +217,8 @@ impl HandleReader {
             return None;
         }
         let Some(mut range) = handle.resolve(offset, into.len()) else { return Some(0) };
-        let (requested, into) = (range, &mut into[..slice_length(range)]);
+        let requested = range;
+        let into = &mut into[..slice_length(range)];
         handle.check_mount(&self.mounts).ok()?;
         let request = handle.request(range, 0, Vec::new());
         let reply = self.worker.read(request).await.ok()?;

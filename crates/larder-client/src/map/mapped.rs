@@ -120,7 +120,8 @@ impl FileMmap {
     pub(crate) fn is_in_memory(&self, bytes: &Range<u64>) -> bool {
         let length = usize::try_from(bytes.end - bytes.start).unwrap_or(usize::MAX);
         let Some(at) = self.find(bytes.start, length) else { return false };
-        let (page, end) = (page_size(), self.start + at + length);
+        let page = page_size();
+        let end = self.start + at + length;
         let mut start = (self.start + at) / page * page;
         while start < end {
             let mut residency = [0_u8; MINCORE_PAGES];

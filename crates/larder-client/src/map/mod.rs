@@ -191,7 +191,8 @@ impl Drop for FileMmap {
 
 /// Maps `length` bytes of a file at an address chosen by the kernel.
 fn mmap_file(file: &File, offset: i64, length: usize) -> Option<NonNull<u8>> {
-    let (flags, descriptor) = (libc::MAP_SHARED, file.as_raw_fd());
+    let flags = libc::MAP_SHARED;
+    let descriptor = file.as_raw_fd();
     // SAFETY: the kernel chooses an unused address range.
     #[expect(unsafe_code, reason = "there is no safe way to map a file")]
     let start =
@@ -286,7 +287,8 @@ mod tests {
     fn mapping_is_dropped_with_its_owner_or_file() {
         let (_, file) = file();
         let inode = file.metadata().expect("metadata").ino();
-        let (first, second) = (mappable(&file, 0..MIB), mappable(&file, 2 * MIB..3 * MIB));
+        let first = mappable(&file, 0..MIB);
+        let second = mappable(&file, 2 * MIB..3 * MIB);
         assert_eq!(maps(inode), 0, "nothing was read");
         assert!(first.map().is_some() && second.map().is_some());
         assert_eq!(maps(inode), 2);

@@ -38,8 +38,9 @@ impl VerifiedPages {
         clock: &Clock,
         verify: impl FnOnce() -> bool,
     ) -> bool {
-        let (pages, changed, now) =
-            (page::pages_of(pages), (file.ctime(), file.ctime_nsec()), clock.elapsed());
+        let pages = page::pages_of(pages);
+        let changed = (file.ctime(), file.ctime_nsec());
+        let now = clock.elapsed();
         let region = pages.start / u128::BITS;
         let bits = pages.fold(0, |bits, page| bits | 1 << (page % u128::BITS));
         let mut state = self.0.lock();
@@ -51,7 +52,8 @@ impl VerifiedPages {
         }
         drop(state);
         let age = clock.now().since(UnixMillis(changed.0 * 1_000 + changed.1 / 1_000_000));
-        let (is_good, mut state) = (verify(), self.0.lock());
+        let is_good = verify();
+        let mut state = self.0.lock();
         if is_good && age > SETTLED && state.changed == changed {
             *state.good.entry(region).or_default() |= bits;
         }

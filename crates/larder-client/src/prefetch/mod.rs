@@ -173,7 +173,8 @@ mod tests {
 
     /// Returns a prefetcher that has just detected a stride over uncached data.
     fn primed() -> (StridePrefetcher, u64) {
-        let (mut prefetcher, mut at) = (StridePrefetcher::of(ReadSource::Client), 0);
+        let mut prefetcher = StridePrefetcher::of(ReadSource::Client);
+        let mut at = 0;
         let fetches = [(); 4].map(|()| read(&mut prefetcher, &mut at, CacheOutcome::Miss).0);
         assert_eq!(fetches, [0, 0, 0, 6]);
         (prefetcher, at)

@@ -93,7 +93,8 @@ impl Prefetcher {
         let limits = PrefetchLimits { files, bytes };
         for path in self.siblings.record_read(read, outcome == CacheOutcome::Hit, limits) {
             self.transfers.charge(guard, &path);
-            let (siblings, load) = (Arc::clone(&self.siblings), self.load(predictor, &path, None));
+            let siblings = Arc::clone(&self.siblings);
+            let load = self.load(predictor, &path, None);
             let prefetch = async move { siblings.record_outcome(&path, &load.await) };
             self.scheduler.spawn(runtime, predictor, prefetch);
         }
@@ -108,7 +109,8 @@ impl Prefetcher {
         if always_revalidates.unwrap_or(true) {
             return;
         }
-        let (file, bytes) = ((path, &head.status), self.window_max(Predictor::Ranges));
+        let file = (path, &head.status);
+        let bytes = self.window_max(Predictor::Ranges);
         if let Some(next) = self.ranges.plan(active, head.outcome, bytes, head.status.length) {
             self.prefetch_ranges(&runtime::Handle::current(), Predictor::Ranges, file, next);
         }
@@ -117,7 +119,8 @@ impl Prefetcher {
     /// Returns how many bytes `predictor` may fetch ahead of one reader: none while over half of
     /// the memory budget is in use.
     pub(crate) fn window_max(&self, predictor: Predictor) -> u64 {
-        let (used, total) = (self.budget.used(), self.budget.total());
+        let used = self.budget.used();
+        let total = self.budget.total();
         if used > total / 2 { 0 } else { self.scheduler.allowance(predictor).min(total / 4) }
     }
 
@@ -127,7 +130,8 @@ impl Prefetcher {
         path: &Path,
         part: Option<LoadPart>,
     ) -> impl Future<Output = Result<LoadReply>> + use<> {
-        let (worker, predictor) = (Arc::clone(&self.worker), Some(predictor));
+        let worker = Arc::clone(&self.worker);
+        let predictor = Some(predictor);
         let request = LoadRequest { part, predictor, ..LoadRequest::whole(path.clone()) };
         async move { worker.with_timeout(worker.load(request)).await }
     }

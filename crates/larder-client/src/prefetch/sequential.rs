@@ -163,7 +163,8 @@ mod tests {
 
     /// Counts the fetches of a simulated worker that ends each fetch where an earlier one starts.
     fn fetches(reads: &[(u64, u64)], size: u64) -> usize {
-        let (mut streams, mut fetched) = (SequentialReads::default(), Vec::<ByteRange>::new());
+        let mut streams = SequentialReads::default();
+        let mut fetched = Vec::<ByteRange>::new();
         for (start, length) in reads {
             let ahead = record(&mut streams, *start, *length);
             let mut at = *start;
@@ -221,8 +222,10 @@ mod tests {
 
     #[test]
     fn random_reads_fetch_their_own_pages() {
-        let (random, mut streams) = (Random::seeded(1), SequentialReads::default());
-        let (mut requested, mut ahead) = (0, 0);
+        let random = Random::seeded(1);
+        let mut streams = SequentialReads::default();
+        let mut requested = 0;
+        let mut ahead = 0;
         for _ in 0..2000 {
             let page = random.below(16_384);
             requested += 64 * KIB;
@@ -247,7 +250,8 @@ mod tests {
     fn long_random_reads_waste_little_readahead() {
         let random = Random::seeded(9);
         for length in [6, 8, 12] {
-            let (mut streams, mut fetched) = (SequentialReads::default(), 0);
+            let mut streams = SequentialReads::default();
+            let mut fetched = 0;
             for _ in 0..20 {
                 let start = (4 + random.below(10_000)) * 32 * MIB;
                 let ends = (0..length).map(|at| {

@@ -94,7 +94,8 @@ impl StrideDetector {
         if was_resident && !self.is_expected {
             return Vec::new();
         }
-        let (read, bytes) = (last.length().max(self.length), bytes.min(AHEAD_MAX));
+        let read = last.length().max(self.length);
+        let bytes = bytes.min(AHEAD_MAX);
         if read > bytes {
             return Vec::new();
         }
@@ -116,7 +117,8 @@ impl StrideDetector {
             let Some(range) = without(range, page::align(last, length)) else { continue };
             match ranges.last_mut() {
                 Some(before) if range.start <= before.end && before.start <= range.end => {
-                    let (start, end) = (before.start.min(range.start), before.end.max(range.end));
+                    let start = before.start.min(range.start);
+                    let end = before.end.max(range.end);
                     *before = ByteRange::new(start, end);
                 }
                 _ => ranges.push(range),
@@ -164,7 +166,8 @@ mod tests {
     fn read(source: ReadSource, size: u64, reads: &[(u64, u64)]) -> ([u64; 2], [usize; 2]) {
         let mut steps = StrideDetector::of(source);
         let mut cached = vec![false; usize::try_from(size.div_ceil(PAGE_SIZE)).unwrap()];
-        let (mut bytes, mut fetches) = ([0; 2], [0; 2]);
+        let mut bytes = [0; 2];
+        let mut fetches = [0; 2];
         let mut fetch = |range: ByteRange, kind: usize| {
             let pages = page::pages_of(range).map(|page| page as usize);
             let new = pages.filter(|page| !std::mem::replace(&mut cached[*page], true)).count();

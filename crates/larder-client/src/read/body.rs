@@ -69,7 +69,8 @@ impl BodyReader {
         let Some(guard) = &self.guard else { return Ok(()) };
         let end = self.rest.end.min(self.rest.start + BUFFER_SIZE as u64);
         let bytes = end.saturating_sub(std::mem::replace(&mut self.counted, end));
-        let (rights, clock) = (&self.source.rights, &self.source.clock);
+        let rights = &self.source.rights;
+        let clock = &self.source.clock;
         let passed = guard.throttle(rights, clock, &self.path, bytes).await;
         self.access.record_result(passed)
     }

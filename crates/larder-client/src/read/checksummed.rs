@@ -149,6 +149,7 @@ fn of_pages(extent: &Extent, pages: ByteRange, bytes: BodyBytes) -> ChecksummedC
 }
 
 fn page_checksums(extent: &Extent, pages: ByteRange) -> &[u32] {
-    let (first, known) = (page::pages_of(extent.range).start, page::pages_of(pages));
+    let first = page::pages_of(extent.range).start;
+    let known = page::pages_of(pages);
     &extent.checksums[(known.start - first) as usize..(known.end - first) as usize]
 }

@@ -35,10 +35,8 @@ impl BodyReader {
             ByteRange::new(part.start, part.end.min((part.start + 1).next_multiple_of(REGION)));
         let (piece, pages) =
             first_piece(extent, part, if use_sendfile { SENDFILE_MAX } else { BUFFER_SIZE as u64 });
-        let (map, verified) = (
-            self.source.mmap_cache.map(&extent.file, &file_range(extent, pages))?,
-            verified_pages(&extent.file)?,
-        );
+        let map = self.source.mmap_cache.map(&extent.file, &file_range(extent, pages))?;
+        let verified = verified_pages(&extent.file)?;
         if !map.is_in_memory(&file_range(extent, pages)) {
             verified.invalidate();
             return None;

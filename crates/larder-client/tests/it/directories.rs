@@ -75,7 +75,9 @@ async fn directory_shadows_file_across_pages() {
             worker.put(&format!("big/x-0-{at:04}"), b"1");
         }
         let filesystem = filesystem(&worker);
-        let (mut names, mut token, mut pages) = (Vec::new(), None, 0);
+        let mut names = Vec::new();
+        let mut token = None;
+        let mut pages = 0;
         loop {
             let page = filesystem.entries(&Caller::larder(), &path("big/"), token).await.unwrap();
             names.extend(page.entries.into_iter().map(|entry| {

@@ -13,7 +13,8 @@ async fn local_file_is_returned_only_while_intact() {
     // One size is verified inline, the other on a blocking thread.
     for length in [5 * PAGE + 1, 40 * PAGE] {
         worker.put("a", &noise(length));
-        let (filesystem, local) = (filesystem(&worker), worker.file("a"));
+        let filesystem = filesystem(&worker);
+        let local = worker.file("a");
         let handle = filesystem.open(&Caller::larder(), &path("a")).await.unwrap();
         *worker.whole.lock().unwrap() = false;
         assert!(
@@ -33,7 +34,8 @@ async fn local_file_is_returned_only_while_intact() {
                 .unwrap();
             assert_eq!(found.file.metadata().unwrap().len(), length as u64);
         }
-        let (at, mut byte) = (length as u64 - 1, [0]);
+        let at = length as u64 - 1;
+        let mut byte = [0];
         local.read_exact_at(&mut byte, at).unwrap();
         local.write_all_at(&[!byte[0]], at).unwrap();
         assert!(

@@ -246,7 +246,8 @@ impl MetadataService for MockWorker {
             match split {
                 Some(_) => page.prefixes.push(name),
                 None => {
-                    let (key, mut status) = (Key::new(key).unwrap(), entry.status.clone());
+                    let key = Key::new(key).unwrap();
+                    let mut status = entry.status.clone();
                     if self.unversioned.lock().unwrap().contains(&key.as_str()) {
                         status.version = Version::unknown();
                     }

@@ -33,7 +33,8 @@ async fn async_and_blocking_reads_give_the_same_bytes() {
             let range = ByteRange::new(start as u64, end as u64);
             let got = read(&filesystem, "file", RangeSpec::Range(range)).await.unwrap();
             assert!(got == expected, "async {start}..{end}");
-            let (blocking, handle) = (Arc::clone(&filesystem), Arc::clone(&handle));
+            let blocking = Arc::clone(&filesystem);
+            let handle = Arc::clone(&handle);
             let task = tokio::task::spawn_blocking(move || {
                 let mut into = vec![0; end - start];
                 let count = blocking.read_at(&handle, start as u64, &mut into).unwrap();

@@ -23,7 +23,8 @@ const LENGTH: usize = 6 * PAGE + 30_000;
 async fn send(filesystem: &Arc<Filesystem>, taken: usize) -> (Vec<u8>, usize) {
     let options = ReadOptions { to_socket: true, ..ReadOptions::default() };
     let mut stream = filesystem.read(&Caller::larder(), &path("file"), options).await.unwrap();
-    let (mut all, mut mapped) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut mapped = 0;
     while let Some(piece) = stream.next().await.unwrap() {
         match piece {
             BodyBytes::Bytes(bytes) => all.extend_from_slice(&bytes),
@@ -48,7 +49,8 @@ async fn send(filesystem: &Arc<Filesystem>, taken: usize) -> (Vec<u8>, usize) {
 }
 
 fn setup() -> (Arc<MockWorker>, Arc<Filesystem>, Vec<u8>) {
-    let (worker, bytes) = (Arc::new(MockWorker::default()), noise(LENGTH));
+    let worker = Arc::new(MockWorker::default());
+    let bytes = noise(LENGTH);
     worker.put("file", &bytes);
     let filesystem = filesystem(&worker);
     (worker, filesystem, bytes)

@@ -21,7 +21,8 @@ struct Fixture {
 
 impl Fixture {
     async fn new(generations: Option<Arc<Generations>>) -> Self {
-        let (worker, bytes) = (Arc::new(MockWorker::default()), noise(LENGTH));
+        let worker = Arc::new(MockWorker::default());
+        let bytes = noise(LENGTH);
         worker.put("file", &bytes);
         *worker.generations.lock().unwrap() = generations;
         let filesystem = filesystem(&worker);

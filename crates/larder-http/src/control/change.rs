@@ -60,7 +60,8 @@ async fn write(
     let write = async {
         let record = TransferProgress::current().chunk_recorder(0);
         let body = rest().inspect_ok(record).boxed();
-        let (path, attributes) = (path.clone(), Attributes::default());
+        let path = path.clone();
+        let attributes = Attributes::default();
         let request =
             WriteRequest { path, length, body, attributes, only_if: None, is_bulk: false };
         call.context.filesystem.write(&Grant::deferred(call.caller), request).await
@@ -84,7 +85,8 @@ async fn rename(
     Extension(transfers): Extension<Transfers>,
     JsonBody(body): JsonBody<CopyBody>,
 ) -> JsonReply<CopyResponse> {
-    let (from, to): (Path, Path) = (body.from.parse()?, body.to.parse()?);
+    let from: Path = body.from.parse()?;
+    let to: Path = body.to.parse()?;
     let grant = Grant::deferred(call.caller);
     let transfer = call.context.filesystem.move_to(&grant, from, to.clone());
     let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;
@@ -96,7 +98,8 @@ async fn copy(
     Extension(transfers): Extension<Transfers>,
     JsonBody(body): JsonBody<CopyBody>,
 ) -> JsonReply<CopyResponse> {
-    let (from, to): (Path, Path) = (body.from.parse()?, body.to.parse()?);
+    let from: Path = body.from.parse()?;
+    let to: Path = body.to.parse()?;
     let grant = Grant::deferred(call.caller);
     let transfer = call.context.filesystem.copy_file(&grant, (from, None), to.clone());
     let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;

@@ -105,8 +105,8 @@ async fn decisions(
 ) -> JsonReply<BTreeMap<&'static str, PolicyDecision>> {
     let Call { context, .. } = call;
     let DecisionQuery { key, path, from } = query;
-    let (path, identity): (Path, _) =
-        (path.parse()?, context.filesystem.rights().named_identity(&key));
+    let path: Path = path.parse()?;
+    let identity = context.filesystem.rights().named_identity(&key);
     if identity.key().is_none() {
         return Err(Error::not_found(format!(
             "no such key {key}; run `larder keys list` to see all keys"
@@ -121,7 +121,8 @@ async fn decisions(
     let principal = Principal::Restricted(key.into(), identity);
     let caller =
         Caller { address: from, transport, ..Caller::new(FrontEndKind::Control, principal) };
-    let (mount, name) = (path.mount.as_str(), path.key.as_str());
+    let mount = path.mount.as_str();
+    let name = path.key.as_str();
     let evaluate = |action| {
         let scope = if action == action::LIST {
             Scope::Listing(Some(name), Some("/"))

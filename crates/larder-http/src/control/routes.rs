@@ -106,7 +106,8 @@ async fn status(call: Call) -> JsonReply<StatusDocument> {
 pub(crate) async fn overview(call: Call, Params(query): Params<SinceQuery>) -> JsonReply<Overview> {
     let SinceQuery { seconds, node } = query;
     let since = Duration::from_secs(seconds.unwrap_or(24 * 3_600));
-    let (jobs, viewer) = (call.context.jobs.reports(), Viewer::of(&call.caller));
+    let jobs = call.context.jobs.reports();
+    let viewer = Viewer::of(&call.caller);
     Ok(Json(call.context.observer.overview(since, node.as_deref(), jobs, &viewer).await?))
 }
 
@@ -129,7 +130,9 @@ async fn stat(call: Call, PathParam(path): PathParam) -> JsonReply<StatResponse>
     let Call { context, caller, .. } = call;
     let shown = path.to_string();
     let reply = context.filesystem.stat(&caller, StatRequest::with_attributes(path)).await?;
-    let (status, age, outcome) = (reply.status, reply.age, reply.outcome);
+    let status = reply.status;
+    let age = reply.age;
+    let outcome = reply.outcome;
     Ok(Json(StatResponse { path: shown, status, age, outcome }))
 }
 

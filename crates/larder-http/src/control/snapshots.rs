@@ -42,7 +42,9 @@ pub(super) async fn handle_request(
     let snapshots = context.snapshots()?;
     let mut lines = match body {
         SnapshotRequest::Create { snapshot, path, keep, at } => {
-            let (jobs, audit, uid) = (context.jobs, audit.clone(), uid(&caller));
+            let jobs = context.jobs;
+            let audit = audit.clone();
+            let uid = uid(&caller);
             Creation { jobs, snapshots, audit, uid, snapshot, path, keep, at }.events().boxed()
         }
         request => snapshots.submit(request).boxed(),
@@ -76,13 +78,15 @@ impl Creation {
     async fn run(self, events: &mpsc::Sender<SnapshotEvent>) -> larder_core::Result<()> {
         let Self { jobs, snapshots, audit, uid, snapshot, path, keep, at } = self;
         let snapshot = SnapshotName::parse(&snapshot)?;
-        let (path, name) = (format!("/{}/{path}", snapshot.origin()), snapshot.label().to_owned());
+        let path = format!("/{}/{path}", snapshot.origin());
+        let name = snapshot.label().to_owned();
         let spec = JobSpec {
             reports_files: true,
             ..JobSpec::new(JobKind::Snapshot { path, name, keep, at })
         };
         let id = audit.job(jobs.start(uid, spec).await?).job.id;
-        let (mut chunks, mut findings) = (jobs.files(&id)?, 0);
+        let mut chunks = jobs.files(&id)?;
+        let mut findings = 0;
         while let Some(chunk) = chunks.try_next().await? {
             for line in chunk.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice) {
                 findings += 1;

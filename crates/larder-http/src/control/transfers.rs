@@ -20,8 +20,8 @@ struct Registration<'a>(&'a Transfers, String);
 impl Transfers {
     /// Runs `transfer`, and shows its progress meanwhile.
     pub(super) async fn run<T>(&self, to: &Path, transfer: impl Future<Output = T>) -> T {
-        let (progress, registration) =
-            (TransferProgress::default(), Registration(self, to.to_string()));
+        let progress = TransferProgress::default();
+        let registration = Registration(self, to.to_string());
         self.0.lock().insert(registration.1.clone(), progress.clone());
         progress.scope(transfer).await
     }
@@ -40,6 +40,7 @@ pub(super) async fn report(
     let progress = transfers.0.lock().get(&path.to_string()).cloned();
     let progress =
         progress.ok_or_else(|| Error::not_found(format!("no transfer to {path} is running")))?;
-    let (moved_bytes, sent_bytes) = (progress.moved_bytes(), progress.sent_bytes());
+    let moved_bytes = progress.moved_bytes();
+    let sent_bytes = progress.sent_bytes();
     Ok(Json(TransferReport { moved_bytes, sent_bytes }))
 }

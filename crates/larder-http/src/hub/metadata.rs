@@ -71,7 +71,9 @@ pub(super) fn repository(commit: &Commit, mut description: Description, query: &
 /// Lists the mounted revisions. Tags and hashes are listed as branches, because llama.cpp looks for
 /// them there.
 pub(super) fn refs<'a>(commits: impl Iterator<Item = &'a Commit>) -> Response {
-    let (mut branches, mut converts, mut pull_requests) = (Vec::new(), Vec::new(), Vec::new());
+    let mut branches = Vec::new();
+    let mut converts = Vec::new();
+    let mut pull_requests = Vec::new();
     let mut seen = HashSet::new();
     for Commit { revision, sha, .. } in commits.filter(|it| seen.insert(it.revision.clone())) {
         let (list, name, full) = if let Some(name) = revision.strip_prefix("refs/convert/") {
@@ -91,8 +93,8 @@ pub(super) fn refs<'a>(commits: impl Iterator<Item = &'a Commit>) -> Response {
 
 /// Lists the entries under a directory. Returns `None` if there are none.
 pub(super) fn tree(commit: &Commit, directory: &str, query: &str) -> Option<Response> {
-    let (is_deep, start) =
-        (is_set(query, "recursive"), format!("{}/", directory.trim_end_matches('/')));
+    let is_deep = is_set(query, "recursive");
+    let start = format!("{}/", directory.trim_end_matches('/'));
     let is_shown = |path: &str| {
         path.strip_prefix(start.trim_start_matches('/'))
             .is_some_and(|it| is_deep || !it.contains('/'))

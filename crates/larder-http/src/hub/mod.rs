@@ -127,7 +127,8 @@ impl HubApi {
         let Some(mount) = self.select(filesystem, route, mounts).await? else {
             return Ok(error_response(StatusCode::NOT_FOUND, "RevisionNotFound", NO_REVISION));
         };
-        let (name, commit) = (mount.name.clone(), Arc::clone(&mount.commit));
+        let name = mount.name.clone();
+        let commit = Arc::clone(&mount.commit);
         let reply = if route.verb == "resolve" {
             let scope = Scope::File(&route.path);
             let access = AccessRequest { action: action::GET, mount: name.as_str(), scope };
@@ -138,8 +139,8 @@ impl HubApi {
         } else {
             filesystem.authorize(&caller, &list_access(&name))?;
             let filtered = filter_commit(filesystem, &caller, &list_access(&name), &commit);
-            let (visible, query) =
-                (filtered.as_ref().unwrap_or(&commit), request.uri.query().unwrap_or_default());
+            let visible = filtered.as_ref().unwrap_or(&commit);
+            let query = request.uri.query().unwrap_or_default();
             match &*route.verb {
                 "paths-info" => Some(metadata::paths_info(visible, body).await?),
                 "tree" => metadata::tree(visible, &route.path, query),

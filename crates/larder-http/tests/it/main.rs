@@ -56,14 +56,16 @@ fn test_context(readiness: &Readiness, directory: &Path) -> HttpContext {
     let s3 =
         FrontEndAddress { face: "s3".into(), address: "http://127.0.0.1:9710".into(), root: None };
     let waiting = Arc::new(StagingBacklog::new("/x/staging".into(), "/x/uploads".into()));
-    let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
+    let clock = Clock::system();
+    let metrics = Arc::new(Metrics::new());
     let jobs = Jobs::open(larder_jobs::JobsConfig {
         id: Default::default(),
         directory: directory.join("jobs"),
         filesystem: Arc::clone(&filesystem),
         seams: StoreContext::new(clock, metrics, MemoryBudget::new(8 << 20)),
     });
-    let (jobs, readiness) = (jobs.expect("empty job store opens"), readiness.clone());
+    let jobs = jobs.expect("empty job store opens");
+    let readiness = readiness.clone();
     let front_ends = vec![s3, control];
     let key_store = larder_client::rights::ReplicatedKeyStore::open(
         directory.join("register"),

@@ -106,7 +106,8 @@ impl Batch {
             return Err(object::not_satisfiable("", status.length));
         }
         let rest = range.unwrap_or(ByteRange::new(0, 0));
-        let (length, buffered) = (rest.length(), Vec::new());
+        let length = rest.length();
+        let buffered = Vec::new();
         let mut file = FoundFile { status, outcome, length, buffered, rest, stream, caller, path };
         while let Some(bytes) = file.next(state).await? {
             file.buffered.push(bytes);
@@ -161,7 +162,8 @@ impl FoundFile {
         let stream = self.stream.insert(match stream {
             Some(stream) => stream,
             None => {
-                let (span, pinned) = (RangeSpec::Range(self.rest), Some(self.status.clone()));
+                let span = RangeSpec::Range(self.rest);
+                let pinned = Some(self.status.clone());
                 let options = ReadOptions { span, pinned, ..ReadOptions::default() };
                 Box::pin(state.filesystem.read(&self.caller, &self.path, options)).await?
             }
@@ -189,7 +191,8 @@ impl EntryRecord {
     pub(super) fn fail(self, state: &S3State, error: &ErrorReply, sent: u64) -> ErrorReply {
         state.count(Some(Operation::GetObject), Some(&error.code));
         if let Some(log) = self.log {
-            let (status, code) = (Some(error.status.as_u16()), Some(error.code.to_string()));
+            let status = Some(error.status.as_u16());
+            let code = Some(error.code.to_string());
             log.end(&SentReply { status, code, sent });
         }
         state.redacted(error, self.mount.as_ref().map(MountName::as_str).as_slice())

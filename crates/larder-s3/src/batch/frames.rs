@@ -37,7 +37,9 @@ pub(super) fn file(index: u32, file: &FoundFile, data_length: u64) -> Bytes {
         CacheOutcome::Miss => 4,
         CacheOutcome::StaleIfError => 5,
     };
-    let (text, length, size) = (&file.status.version.to_etag(), file.length, file.status.length);
+    let text = &file.status.version.to_etag();
+    let length = file.length;
+    let size = file.status.length;
     Header { kind: FILE, cache, status: 200, index, text, data_length, length, size }.encode()
 }
 
@@ -48,7 +50,8 @@ pub(super) fn data(index: u32, data_length: u64) -> Bytes {
 
 /// Fails an entry.
 pub(super) fn error(index: u32, error: &ErrorReply) -> Bytes {
-    let (status, text) = (error.status.as_u16(), &format!("{} {}", error.code, error.message));
+    let status = error.status.as_u16();
+    let text = &format!("{} {}", error.code, error.message);
     Header { kind: ERROR, status, index, text, ..Header::default() }.encode()
 }
 

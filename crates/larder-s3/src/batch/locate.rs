@@ -43,7 +43,8 @@ pub(super) fn owners(
         let limit = (PIECES_MAX * PIECE_SIZE) >> 40;
         return Err(invalid(&format!("The files may have {limit} TiB in all; split the request")));
     }
-    let (mut indexes, mut nodes) = (BTreeMap::new(), Vec::new());
+    let mut indexes = BTreeMap::new();
+    let mut nodes = Vec::new();
     let mut index_of = |address: String| {
         *indexes.entry(address).or_insert_with_key(|address| {
             let authority = address.parse::<Authority>().ok();

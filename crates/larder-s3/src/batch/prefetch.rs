@@ -37,7 +37,8 @@ pub(super) async fn announce(
 ) -> Reply {
     let count = requested.len();
     // `positions` holds the position in the request of each of `entries`.
-    let (mut entries, mut positions) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut positions = Vec::new();
     let mut dropped: Vec<(usize, Cow<'static, str>)> = Vec::new();
     for (index, entry) in requested.into_iter().enumerate() {
         match (entry.path(), entry.span) {

@@ -64,7 +64,8 @@ pub(super) fn stream(
 ) -> Reply {
     let batch =
         Batch { state: Arc::clone(state), caller, pace: Default::default(), _permit: permit };
-    let (batch, format) = (Arc::new(batch), Format::accepted(headers));
+    let batch = Arc::new(batch);
+    let format = Format::accepted(headers);
     let shared = Arc::clone(&batch);
     let entries = entries.into_iter().map(move |entry| Arc::clone(&shared).start(entry));
     let writer = Box::new(ReplyWriter {

@@ -73,7 +73,8 @@ impl Completion {
         let only_if = condition(&request.headers)?;
         let manifest = parse(&upload::read_document(request.input).await?)?;
         let expectations = IntegrityExpectations::parse(&request.headers, &manifest)?;
-        let (state, caller) = (Arc::clone(state), caller.clone());
+        let state = Arc::clone(state);
+        let caller = caller.clone();
         Ok(Self { state, caller, path, manifest, expectations, only_if })
     }
 
@@ -82,7 +83,8 @@ impl Completion {
         uploads: &Arc<Uploads>,
         found: UploadState,
     ) -> Result<Reply, ErrorReply> {
-        let (state, path) = (Arc::clone(&self.state), self.path.clone());
+        let state = Arc::clone(&self.state);
+        let path = self.path.clone();
         let upload = match found {
             UploadState::Open(upload) => upload,
             UploadState::Completed(it) => {

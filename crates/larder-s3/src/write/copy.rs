@@ -65,7 +65,8 @@ impl SourceObject {
         caller: &Grant,
         headers: &HeaderMap,
     ) -> Result<Self, ErrorReply> {
-        let (path, range) = (source_path(state, headers)?, range(headers)?);
+        let path = source_path(state, headers)?;
+        let range = range(headers)?;
         // A client that moves a file deletes the source next, so a cached version will not do.
         let stat = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
         let found = state.filesystem.stat(caller, stat).await;
@@ -177,7 +178,8 @@ pub(super) async fn object(
     to: Path,
     headers: &HeaderMap,
 ) -> Result<Reply, ErrorReply> {
-    let (from, only_if) = (source_path(state, headers)?, direct::condition(headers)?);
+    let from = source_path(state, headers)?;
+    let only_if = direct::condition(headers)?;
     let replaces = headers.get("x-amz-metadata-directive").is_some_and(|value| value == "REPLACE");
     let attributes = replaces.then(|| attributes_of(headers));
     let mut request = CopyRequest { attributes, only_if, ..CopyRequest::new(from.clone(), to) };

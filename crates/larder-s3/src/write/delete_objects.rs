@@ -28,11 +28,13 @@ pub(super) async fn handle(
     mut request: S3Request<Body>,
 ) -> Result<Reply, ErrorReply> {
     let sent = upload::read_document(std::mem::take(&mut request.input)).await?;
-    let (mut delete, mut errors) = (forward::parse_delete(&sent, &request.headers)?, Vec::new());
+    let mut delete = forward::parse_delete(&sent, &request.headers)?;
+    let mut errors = Vec::new();
     let bypass = request.headers.contains_key(BYPASS.0).then_some(BYPASS.1);
     let mut grant = head.caller.clone();
     delete.objects.retain(|object| {
-        let (mount, scope) = (record.name.as_str(), Scope::File(&object.key));
+        let mount = record.name.as_str();
+        let scope = Scope::File(&object.key);
         let delete_action =
             if object.version_id.is_some() { DELETE_VERSION } else { action::DELETE };
         let access = |action| AccessRequest { action, mount, scope };

@@ -175,8 +175,8 @@ fn reject_version_id(version: Option<&str>) -> Result<(), ErrorReply> {
 /// the permissions of local files.
 pub(super) fn attributes_of(headers: &HeaderMap) -> Attributes {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    let (headers, mut attributes) =
-        (allow_list::request_headers(Operation::PutObject, headers), Attributes::default());
+    let headers = allow_list::request_headers(Operation::PutObject, headers);
+    let mut attributes = Attributes::default();
     for (name, value) in attributes.headers_mut() {
         *value = headers.get(name).map(text);
     }

@@ -41,7 +41,9 @@ pub(crate) fn canonicalize_form(parts: &mut Parts, body: TimedUpload<Incoming>) 
     let call = parts.extensions.get::<Arc<S3Call>>().cloned();
     let Some(boundary) = normalize_boundary(parts) else { return Body::http_body(body) };
     let chunks = stream::once(async move {
-        let (mut rest, mut head, mut broken) = (body.into_data_stream().fuse(), Vec::new(), None);
+        let mut rest = body.into_data_stream().fuse();
+        let mut head = Vec::new();
+        let mut broken = None;
         while head.len() < FIELDS_MAX
             && broken.is_none()
             && let Some(chunk) = rest.next().await
@@ -90,7 +92,8 @@ fn normalize_boundary(parts: &mut Parts) -> Option<String> {
 /// Returns the fields before the file, and the offset of the file content in `head`.
 fn parse(head: &[u8], boundary: &str) -> Option<(Vec<(String, String)>, usize)> {
     let text = head.utf8_chunks().next()?.valid();
-    let (mut fields, delimiter) = (Vec::<(String, String)>::new(), format!("\r\n--{boundary}"));
+    let mut fields = Vec::<(String, String)>::new();
+    let delimiter = format!("\r\n--{boundary}");
     let (_, mut rest) = text.split_once(&delimiter[2..])?;
     loop {
         let (part_headers, content) = rest.split_once("\r\n\r\n")?;

@@ -108,7 +108,8 @@ pub(super) async fn send(
     sent: ForwardBody,
 ) -> Result<Reply, ErrorReply> {
     let CheckedHead { caller, call, operation } = head;
-    let (ForwardBody { length, body, trailer, effect }, key) = (sent, call.address.key());
+    let ForwardBody { length, body, trailer, effect } = sent;
+    let key = call.address.key();
     let query = parameters(operation, &call.query, &mapping);
     let bucket = ListedBucket { state, caller, mount: state.mount_of(&mapping.mount)? };
     let may_list_other_buckets = operation == Operation::ListMultipartUploads
@@ -213,7 +214,8 @@ pub(super) async fn bucket(
 
 fn store_error(error: &Error, call: &S3Call) -> ErrorReply {
     if !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) {
-        let (bucket, key) = (call.address.bucket(), call.address.key());
+        let bucket = call.address.bucket();
+        let key = call.address.key();
         tracing::warn!(bucket, key, %error, "s3 request failed at the store");
     }
     ErrorReply::from_error(error)

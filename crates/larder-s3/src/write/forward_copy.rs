@@ -54,7 +54,8 @@ pub(super) async fn handle(
     let is_contended = operation == Operation::CopyObject && !is_generated_name(to.key.as_str());
     let only_if = direct::condition(&headers).ok().flatten().filter(|_| is_contended);
     let request = CopyRequest { only_if, ..CopyRequest::new(from, to) };
-    let (mut refusal, mut failure) = (None, None);
+    let mut refusal = None;
+    let mut failure = None;
     let at_store = at_store.map(|reply| {
         let error = match reply.as_ref().map_or_else(|it| it.status, Reply::status) {
             StatusCode::FORBIDDEN => Error::denied,
@@ -128,11 +129,13 @@ fn copy_effect(
     operation: Operation,
     headers: &HeaderMap,
 ) -> Option<Effect> {
-    let (from, key) = (copy::source_path(state, headers).ok()?, key(call).ok()?);
+    let from = copy::source_path(state, headers).ok()?;
+    let key = key(call).ok()?;
     if operation == Operation::CopyObject {
         return Some(Effect::Copy { from, key });
     }
-    let (range, upload) = (copy::range(headers).ok()?, upload_id(call));
+    let range = copy::range(headers).ok()?;
+    let upload = upload_id(call);
     Some(Effect::PartCopy { from, range, key, upload, number: part_number(call) })
 }
 

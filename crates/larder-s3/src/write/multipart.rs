@@ -71,7 +71,8 @@ pub(super) async fn handle(
     };
     match operation {
         Operation::UploadPart => {
-            let (body_error, headers) = (BodyError::default(), request.headers.clone());
+            let body_error = BodyError::default();
+            let headers = request.headers.clone();
             let sent = upload::take_body(request, &body_error, upload::Md5Check::Local);
             let part = stage_part(&upload, part_number(call)?, sent.length, sent.body).await;
             let etag = part.map_err(|failure| body_error.take().unwrap_or(failure))?;
@@ -131,7 +132,8 @@ async fn stage_part(
     mut body: ByteStream,
 ) -> Result<String, ErrorReply> {
     let mut part = upload.part(number).await.map_err(upload_error)?;
-    let (mut md5, mut received) = (Md5::new(), 0);
+    let mut md5 = Md5::new();
+    let mut received = 0;
     while let Some(chunk) = body.next().await {
         let chunk = chunk.map_err(|error| log_and_convert(&error))?;
         md5.update(&chunk);
@@ -176,7 +178,8 @@ pub(super) async fn select_parts(
     requested: CompletedMultipartUpload,
 ) -> Result<Vec<Part>, ErrorReply> {
     let mut staged = upload.parts().await.map_err(upload_error)?;
-    let (mut parts, requested) = (Vec::<Part>::new(), requested.parts.unwrap_or_default());
+    let mut parts = Vec::<Part>::new();
+    let requested = requested.parts.unwrap_or_default();
     for part in &requested {
         let number = part.part_number.and_then(|number| u32::try_from(number).ok());
         let etag = part.e_tag.as_ref().map(s3s::dto::ETag::value);

@@ -119,7 +119,8 @@ pub(super) fn take_body(
 /// Wraps `body` to verify its MD5, if the client sent one.
 fn verify_md5(body: ByteStream, expected: Option<String>, body_error: &BodyError) -> ByteStream {
     let Some(expected) = expected else { return body };
-    let (md5, body_error) = (Arc::new(Mutex::new(Md5::new())), body_error.clone());
+    let md5 = Arc::new(Mutex::new(Md5::new()));
+    let body_error = body_error.clone();
     let shared_md5 = Arc::clone(&md5);
     let body = body.inspect(move |chunk| {
         if let Ok(chunk) = chunk {
@@ -267,7 +268,8 @@ pub(super) fn set_content_md5(document: &[u8], headers: &mut HeaderMap) {
 
 /// Computes the ETag of a multipart upload from its parts' ETags, if those are all MD5 digests.
 pub(super) fn multipart_etag<'a>(parts: impl Iterator<Item = &'a str>) -> Option<String> {
-    let (mut checksums, mut count) = (Vec::new(), 0_u32);
+    let mut checksums = Vec::new();
+    let mut count = 0_u32;
     for part in parts {
         checksums.extend(hex::decode(part).ok().filter(|digest| digest.len() == 16)?);
         count += 1;

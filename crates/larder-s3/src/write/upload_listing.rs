@@ -65,7 +65,8 @@ pub(super) async fn list_uploads(
     record: &MountRecord,
     query: &Query,
 ) -> Result<Reply, ErrorReply> {
-    let (encoding, delimiter) = (Encoding::of(query)?, query.get_non_empty("delimiter"));
+    let encoding = Encoding::of(query)?;
+    let delimiter = query.get_non_empty("delimiter");
     let selection = UploadQuery {
         prefix: query.get("prefix").unwrap_or_default().to_owned(),
         after_key: query.get("key-marker").unwrap_or_default().to_owned(),
@@ -132,7 +133,8 @@ async fn entries(
     delimiter: Option<&str>,
 ) -> Result<Vec<UploadListEntry>> {
     let mut cursor = UploadQuery { limit: UPLOADS_PAGE_MAX, ..selection.clone() };
-    let (mut entries, mut last_prefix) = (Vec::new(), selection.after_key.clone());
+    let mut entries = Vec::new();
+    let mut last_prefix = selection.after_key.clone();
     loop {
         let (batch, has_more) = uploads.list(record, &cursor).await?;
         if let Some(last) = batch.last() {

@@ -170,7 +170,8 @@ impl ClientView {
         if self.delimiter.is_empty() {
             return;
         }
-        let (mut groups, mut is_regrouped) = (BTreeSet::new(), false);
+        let mut groups = BTreeSet::new();
+        let mut is_regrouped = false;
         root.children.retain(|entry| {
             let name = entry_name(entry).filter(|_| in_list(ENTRIES, &entry.name));
             let name = name.as_deref().map(|it| decode_name(it, is_encoded));
@@ -194,7 +195,8 @@ impl ClientView {
     }
 
     fn filter(&self, parent: &mut Element, is_encoded: bool) {
-        let (mount, code) = (self.mount.as_str(), parent.text("Code").map(str::to_owned));
+        let mount = self.mount.as_str();
+        let code = parent.text("Code").map(str::to_owned);
         let is_annotation = matches!(self.operation, Operation::Resource(_));
         parent.children.retain_mut(|it| {
             match it.name.as_str() {

@@ -65,7 +65,9 @@ impl Request {
 
     /// Creates a request. `path` must already be percent-encoded.
     pub(crate) fn new(method: &'static str, path: &str) -> Self {
-        let (query, headers, body) = (Vec::new(), Vec::new(), Vec::new());
+        let query = Vec::new();
+        let headers = Vec::new();
+        let body = Vec::new();
         Self { method, path: path.into(), query, headers, body }
     }
 

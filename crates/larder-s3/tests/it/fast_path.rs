@@ -45,7 +45,8 @@ async fn start_server() -> TestServer {
             .to_vec(),
         ..Attributes::default()
     };
-    let (bytes, etag) = (vec![7; 200_000].into(), "abc".to_owned());
+    let bytes = vec![7; 200_000].into();
+    let etag = "abc".to_owned();
     server.worker.insert("rich", Object { bytes, etag, attributes, parts: Vec::new() });
     server.worker.put("k", "content");
     server.worker.put("empty", "");
@@ -266,7 +267,8 @@ async fn requests_received_during_a_read_are_served_in_order() {
 #[tokio::test]
 async fn reply_during_shutdown_has_connection_close() {
     let server = start_server().await;
-    let (address, memory) = (server.address, std::sync::Arc::clone(&server.worker));
+    let address = server.address;
+    let memory = std::sync::Arc::clone(&server.worker);
     let gate = memory.gate.write().await;
     let mut connection = Connection::open(address).await;
     let request = Request::object("k").sign(address, &Default::default());

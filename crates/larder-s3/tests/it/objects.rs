@@ -122,7 +122,8 @@ async fn if_range_decides_between_part_and_whole() {
 async fn conditions_cost_no_request_of_their_own() {
     let server = TestServer::new().await;
     server.worker.put("k", numbered(300_000));
-    let (same, other) = ("\"etag-k-300000\"", "\"other\"");
+    let same = "\"etag-k-300000\"";
+    let other = "\"other\"";
     for (name, value, status) in [
         ("if-match", same, 200),
         ("if-match", "*", 200),
@@ -194,7 +195,9 @@ async fn store_headers_are_returned_verbatim() {
         ],
         missing: MissingAttributes::Nothing,
     };
-    let (bytes, etag, parts) = ("x".into(), "\"abc-2\"".into(), Vec::new());
+    let bytes = "x".into();
+    let etag = "\"abc-2\"".into();
+    let parts = Vec::new();
     server.worker.insert("k", Object { bytes, etag, attributes, parts });
     for request in [Request::object("k"), Request::head("/lake/k")] {
         let reply = request.send(server.address).await;
@@ -259,7 +262,8 @@ async fn a_signed_request_may_override_headers() {
 async fn parts() {
     let server = TestServer::new().await;
     let bytes = numbered(10);
-    let (etag, attributes) = ("abc-2".to_owned(), Attributes::default());
+    let etag = "abc-2".to_owned();
+    let attributes = Attributes::default();
     let parts = vec![6, 4];
     let object = Object { bytes: bytes.clone().into(), etag, attributes, parts };
     server.worker.insert("k", object);

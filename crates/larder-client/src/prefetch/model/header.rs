@@ -26,7 +26,8 @@ const MEMORY_FACTOR: u64 = 3;
 impl OpenModels {
     /// Reads ever longer prefixes of the file until one contains the header.
     pub(super) async fn read_tensors(&self, file: &ModelFile) -> Result<TensorTable> {
-        let (parser, length) = (file.parser, file.status.length);
+        let parser = file.parser;
+        let length = file.status.length;
         let mut end = PAGE_SIZE;
         loop {
             let lease = self.prefetcher.budget.try_acquire(MEMORY_FACTOR * end);
@@ -49,7 +50,8 @@ impl OpenModels {
     }
 
     async fn read_prefix(&self, file: &ModelFile, end: u64) -> Result<Vec<Chunk>> {
-        let (worker, range) = (&self.worker, ByteRange::new(0, end));
+        let worker = &self.worker;
+        let range = ByteRange::new(0, end);
         if file.is_likely.load(Ordering::Relaxed) {
             self.load(file, range).await?;
         }
@@ -62,7 +64,8 @@ impl OpenModels {
         if reply.head.outcome != CacheOutcome::Hit && !file.is_likely.load(Ordering::Relaxed) {
             return Err(Error::unavailable("the start of the file is not cached"));
         }
-        let (mut chunks, mut received) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut received = 0;
         while received < end {
             let chunk = worker.with_timeout(next_chunk(&mut reply.body)).await?;
             received += match &chunk {

@@ -273,7 +273,8 @@ impl ScanPredictor {
         let first = order.ranks[at] as usize + 1;
         let end = order.files.len().min(first + run.files.min(RUN_MAX) * GROWTH);
         let max_bytes = (run.bytes * GROWTH_BYTES).clamp(BYTES_MIN, BYTES_MAX).min(limits.bytes);
-        let (mut bytes, mut requested) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut requested = Vec::new();
         for index in &order.files[first..end] {
             let entry = &mut self.entries[*index as usize];
             let is_open = entry.opened > 0 && self.opens.wrapping_sub(entry.opened) <= RECENT_OPENS;
@@ -370,7 +371,8 @@ mod tests {
     #[test]
     fn scan_by_name_or_inode_misses_three_files() {
         for number in [false, true] {
-            let (mut scan, mut simulation) = (predictor(1000, 8 * KIB), Simulation::default());
+            let mut scan = predictor(1000, 8 * KIB);
+            let mut simulation = Simulation::default();
             let mut files: Vec<SiblingFile> =
                 scan.entries.iter().map(|entry| entry.file.clone()).collect();
             if number {
@@ -385,7 +387,8 @@ mod tests {
     fn parallel_scan_is_detected() {
         // Each takes the next file, or the next batch of 32.
         for (readers, batch) in [(4, 1), (8, 1), (4, 32), (8, 32)] {
-            let (mut scan, mut simulation) = (predictor(4096, 8 * KIB), Simulation::default());
+            let mut scan = predictor(4096, 8 * KIB);
+            let mut simulation = Simulation::default();
             for round in 0..4096 / (readers * batch) {
                 for at in 0..batch {
                     for reader in 0..readers {
@@ -402,11 +405,13 @@ mod tests {
     #[test]
     fn random_reads_rarely_trigger_prefetch() {
         for count in [20, 100, 1000, 10_000] {
-            let (mut scan, mut simulation) = (predictor(count, 8 * KIB), Simulation::default());
+            let mut scan = predictor(count, 8 * KIB);
+            let mut simulation = Simulation::default();
             let mut files = shuffled((0..count).map(key).collect());
             files.truncate(files.len() / 4);
             files.iter().for_each(|key| simulation.read(&mut scan, key));
-            let (read, ahead) = (files.len() as u64, simulation.ahead);
+            let read = files.len() as u64;
+            let ahead = simulation.ahead;
             assert!(ahead * 50 <= read, "{ahead} ahead of {read} among {count}");
         }
     }
@@ -415,7 +420,8 @@ mod tests {
     fn aborted_scan_wastes_at_most_twice_its_reads() {
         for (read, length) in [(2, KIB), (3, KIB), (10, 8 * KIB), (100, 8 * KIB), (100, 900 * KIB)]
         {
-            let (mut scan, mut simulation) = (predictor(1000, length), Simulation::default());
+            let mut scan = predictor(1000, length);
+            let mut simulation = Simulation::default();
             (0..read).for_each(|at| simulation.read(&mut scan, &key(at)));
             let wasted = simulation.resident.len() as u64 - read;
             assert!(wasted <= (2 * read).min(2 * RUN_MAX as u64), "{wasted} for {read}");
@@ -426,7 +432,8 @@ mod tests {
 
     #[test]
     fn prefetch_starts_after_resident_files() {
-        let (mut scan, mut simulation) = (predictor(1000, 8 * KIB), Simulation::default());
+        let mut scan = predictor(1000, 8 * KIB);
+        let mut simulation = Simulation::default();
         simulation.resident.extend((0..500).map(key));
         (0..500).for_each(|at| simulation.read(&mut scan, &key(at)));
         assert_eq!(simulation.ahead, 0);
@@ -436,7 +443,8 @@ mod tests {
 
     #[test]
     fn eviction_before_read_pauses_prefetch() {
-        let (mut scan, mut simulation) = (predictor(1000, 8 * KIB), Simulation::default());
+        let mut scan = predictor(1000, 8 * KIB);
+        let mut simulation = Simulation::default();
         for at in 0..1000 {
             simulation.read(&mut scan, &key(at));
             simulation.resident.clear();
@@ -447,7 +455,8 @@ mod tests {
 
     #[test]
     fn catching_up_with_prefetch_does_not_pause_it() {
-        let (mut scan, mut carried_run) = (predictor(1000, 8 * KIB), 0);
+        let mut scan = predictor(1000, 8 * KIB);
+        let mut carried_run = 0;
         let mut requested = 0;
         for at in 0..1000 {
             scan.open(&key(at));
@@ -462,8 +471,8 @@ mod tests {
     fn long_files_are_fetched_when_they_are_read() {
         let lengths = |at| if at % 10 == 5 { 8 * SMALL } else { 8 * KIB };
         let file = |at| SiblingFile { key: key(at), length: lengths(at), number: at };
-        let (mut scan, mut simulation) =
-            (ScanPredictor::new((0..100).map(file).collect(), None), Simulation::default());
+        let mut scan = ScanPredictor::new((0..100).map(file).collect(), None);
+        let mut simulation = Simulation::default();
         (0..100).for_each(|at| simulation.read(&mut scan, &key(at)));
         assert_eq!((simulation.missed, simulation.ahead), (3 + 10, 87));
     }
@@ -489,7 +498,8 @@ mod tests {
 
     #[test]
     fn new_listing_does_not_disturb_a_scan() {
-        let (mut scan, mut simulation) = (predictor(1000, 8 * KIB), Simulation::default());
+        let mut scan = predictor(1000, 8 * KIB);
+        let mut simulation = Simulation::default();
         (0..100).for_each(|at| simulation.read(&mut scan, &key(at)));
         let mut files: Vec<SiblingFile> =
             scan.entries.iter().map(|entry| entry.file.clone()).collect();

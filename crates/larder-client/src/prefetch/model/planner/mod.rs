@@ -314,7 +314,8 @@ impl ModelPlanner {
     }
 
     fn next_of_tensor(&self) -> Option<ByteRange> {
-        let (tensors, last) = (self.tensors.as_ref()?, self.last_read?);
+        let tensors = self.tensors.as_ref()?;
+        let last = self.last_read?;
         let tensor = tensors.tensor_at(last.start)?;
         let (read, end) = match self.has_read(ByteRange::new(HEAD, tensor.range.start)) {
             true => (tensors.read, self.length.min(tensor.range.end + OVERRUN_MAX)),

@@ -21,7 +21,8 @@ impl Model {
     fn new(count: usize, size: u64, capacity: u64) -> Self {
         let mut numbers: Vec<usize> = (0..count).collect();
         numbers.sort_by_key(|number| format!("layers.{number}.weight"));
-        let (mut tensors, mut named) = (vec![ByteRange::new(0, 0); count], Vec::new());
+        let mut tensors = vec![ByteRange::new(0, 0); count];
+        let mut named = Vec::new();
         for (at, number) in (0..).zip(numbers) {
             tensors[number] = ByteRange::new(HEAD + at * size, HEAD + (at + 1) * size);
             named.push((format!("layers.{number}.weight"), tensors[number].start));
@@ -204,12 +205,14 @@ fn files_that_fit_only_alone_share_the_window() {
 
 #[test]
 fn arbitrary_offsets_give_disjoint_loads_within_the_file() {
-    let (random, length) = (Random::seeded(3), 100 * MIB + 17);
+    let random = Random::seeded(3);
+    let length = 100 * MIB + 17;
     for count in 0..60 {
         let offset =
             || [0, length, u64::MAX, random.below(length)][random.below(9).min(3) as usize];
         let named = (0..count).map(|_| (random.below(9).to_string(), offset())).collect();
-        let (mut planner, mut loaded) = (ModelPlanner::new(length), RangeSet::default());
+        let mut planner = ModelPlanner::new(length);
+        let mut loaded = RangeSet::default();
         planner.start(ModelPlanner::tensor_table(named, length));
         for _ in 0..20 {
             let start = random.below(length);
