@@ -115,7 +115,8 @@ impl Clock {
     }
 
     fn new(source: TimeSource) -> Self {
-        let (offset, issued) = (AtomicI64::new(i64::MIN), AtomicI64::new(0));
+        let offset = AtomicI64::new(i64::MIN);
+        let issued = AtomicI64::new(0);
         Self(Arc::new(ClockState { source, offset, issued }))
     }
 
@@ -146,7 +147,8 @@ impl Clock {
     fn steady_nanos(&self) -> i64 {
         let wall = self.now().0.saturating_mul(NANOS_PER_MILLI);
         let elapsed = nanos(self.elapsed());
-        let (offset, highest) = (wall - elapsed, self.0.offset.load(Ordering::Relaxed));
+        let offset = wall - elapsed;
+        let highest = self.0.offset.load(Ordering::Relaxed);
         if offset > highest {
             self.0.offset.fetch_max(offset, Ordering::Relaxed);
         }

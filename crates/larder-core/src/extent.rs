@@ -112,7 +112,8 @@ mod tests {
     #[test]
     fn stamps_are_invalidated_per_group_or_all_at_once() {
         let generations = Arc::new(Generations::new(8));
-        let (first, second) = (generations.current(3), generations.current(4));
+        let first = generations.current(3);
+        let second = generations.current(4);
         generations.invalidate(3 + 8);
         assert!(!first.is_current(), "its group was invalidated");
         assert!(second.is_current());

@@ -35,7 +35,8 @@ mod tests {
 
     #[test]
     fn dropped_listeners_are_not_notified_and_do_not_accumulate() {
-        let (listeners, kept) = (Listeners::default(), [Arc::new(1), Arc::new(2)]);
+        let listeners = Listeners::default();
+        let kept = [Arc::new(1), Arc::new(2)];
         kept.iter().for_each(|listener| listeners.add(listener));
         (3..100).for_each(|number| listeners.add(&Arc::new(number)));
         let mut notified = Vec::new();

@@ -136,7 +136,8 @@ mod tests {
     /// Uses random keys of `a`, `-` and `/`, because `-` sorts before the slash and `a` after it.
     #[test]
     fn is_leaf_is_correct_whenever_it_is_conclusive() {
-        let (mut counts, random) = ([0, 0, 0], Random::seeded(11));
+        let mut counts = [0, 0, 0];
+        let random = Random::seeded(11);
         for round in 0..4_000 {
             let letter = || ['a', '-', '/'][usize::try_from(random.below(3)).expect("small")];
             let key = || (0..4).map(|_| letter()).collect::<String>();

@@ -64,7 +64,8 @@ impl Ownership {
 
     /// Writes the fields that are set to `attributes`, replacing existing values.
     pub fn apply_to(&self, attributes: &mut Attributes) {
-        let (before, mut own) = (Self::of(attributes, Owners::Larder), Vec::new());
+        let before = Self::of(attributes, Owners::Larder);
+        let mut own = Vec::new();
         for (name, value) in [
             ("mode", self.mode.or(before.mode).map(|it| format!("{it:07o}"))),
             ("uid", self.uid.or(before.uid).map(|it| it.to_string())),

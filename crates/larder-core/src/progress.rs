@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn each_position_counts_once() {
-        let (progress, mut model) = (TransferProgress::default(), BTreeSet::new());
+        let progress = TransferProgress::default();
+        let mut model = BTreeSet::new();
         for step in 0..300_u64 {
             let start = step * step * 31 % 997;
             let range = start..start + step % 13;

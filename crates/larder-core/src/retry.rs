@@ -208,7 +208,9 @@ mod tests {
 
     /// Returns the delays in seconds, if every attempt fails immediately with `error`.
     fn delays(policy: RetryPolicy, error: &Error) -> Vec<u64> {
-        let (mut backoff, mut now, mut delays) = (policy.backoff(), 100 * SECOND, Vec::new());
+        let mut backoff = policy.backoff();
+        let mut now = 100 * SECOND;
+        let mut delays = Vec::new();
         while let Some(delay) = backoff.next_delay(error, now) {
             now += delay;
             delays.push(delay.as_secs());
@@ -218,7 +220,8 @@ mod tests {
 
     #[test]
     fn schedules_end_at_their_limits() {
-        let (policy, down) = (RetryPolicy::exponential(SECOND, 6 * SECOND), Error::unavailable(""));
+        let policy = RetryPolicy::exponential(SECOND, 6 * SECOND);
+        let down = Error::unavailable("");
         assert_eq!(delays(policy.with_retries_max(5), &down), [1, 2, 4, 6, 6]);
         assert_eq!(delays(policy.with_total_max(13 * SECOND), &down), [1, 2, 4, 6]);
         assert_eq!(delays(policy.with_total_max(12 * SECOND), &down), [1, 2, 4]);
@@ -239,8 +242,8 @@ mod tests {
     #[test]
     fn jitter_spreads_over_the_delay_after_the_requested_wait() {
         let policy = FIXED.with_full_jitter().with_retry_after_max(Duration::MAX);
-        let (error, random) =
-            (Error::exhausted("").with_retry_after(10 * SECOND), Random::seeded(1));
+        let error = Error::exhausted("").with_retry_after(10 * SECOND);
+        let random = Random::seeded(1);
         let delay = |_| policy.delay(&error, 1, Duration::ZERO, &random).unwrap().as_secs();
         let seconds: std::collections::BTreeSet<_> = (0..200).map(delay).collect();
         assert_eq!(Vec::from_iter(seconds), [10, 11, 12, 13, 14]);
@@ -248,7 +251,8 @@ mod tests {
 
     #[test]
     fn retry_sleeps_between_attempts_and_returns_the_last_error() {
-        let (clock, attempts) = (Clock::manual(UnixMillis(0)), Cell::new(0));
+        let clock = Clock::manual(UnixMillis(0));
+        let attempts = Cell::new(0);
         let attempt = || {
             attempts.set(attempts.get() + 1);
             ready(Err::<(), _>(Error::unavailable(attempts.get().to_string())))

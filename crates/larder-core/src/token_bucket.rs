@@ -104,7 +104,8 @@ mod tests {
     fn throughput_is_limited_to_rate_plus_burst() {
         for (rate, burst, cost) in [(1.0, 1.0, 1.0), (50.0, 5.0, 1.0), (1e6, 1e5, 65536.0)] {
             let mut bucket = bucket(rate, burst);
-            let (mut now, mut passed) = (Duration::ZERO, 0.0);
+            let mut now = Duration::ZERO;
+            let mut passed = 0.0;
             while now < 20 * SECOND {
                 let ready = bucket.ready_at(cost, now);
                 if ready > now {

@@ -73,7 +73,8 @@ mod tests {
     fn status(version: &str, modified_ms: i64, content_type: Option<&str>) -> FileStatus {
         let attributes = content_type
             .map(|it| Box::new(Attributes { content_type: Some(it.into()), ..Default::default() }));
-        let (version, modified) = (Version::new(version), UnixMillis(modified_ms));
+        let version = Version::new(version);
+        let modified = UnixMillis(modified_ms);
         FileStatus { length: 1, version, modified, attributes, execute_bits: 0 }
     }
 

@@ -80,10 +80,12 @@ fn entry(number: u64) -> MetadataEntry {
 }
 
 fn report(clock: &Clock, what: &str, count: u64, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    let (start, cpu_start) = (clock.elapsed(), cpu_seconds());
+    let start = clock.elapsed();
+    let cpu_start = cpu_seconds();
     work()?;
     let seconds = (clock.elapsed() - start).as_secs_f64();
-    let (rate, cpu) = (count as f64 / seconds, count as f64 / (cpu_seconds() - cpu_start));
+    let rate = count as f64 / seconds;
+    let cpu = count as f64 / (cpu_seconds() - cpu_start);
     println!("{what}: {rate:.0} per second, {cpu:.0} per second of this thread's CPU");
     Ok(())
 }

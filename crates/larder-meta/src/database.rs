@@ -206,8 +206,9 @@ impl Database {
     /// Records on disk that this process run modifies files of `mount`, so that its entries are
     /// revalidated after a crash.
     pub(crate) fn record_mount_change(&self, mount: &MountName) -> heed::Result<()> {
-        let (_guard, _writing, trees) =
-            (self.crash_marker.enter(), self.writing.lock(), self.trees());
+        let _guard = self.crash_marker.enter();
+        let _writing = self.writing.lock();
+        let trees = self.trees();
         let mut txn = trees.env.write_txn()?;
         runs::record_mount_change(&trees.about, &mut txn, mount)?;
         txn.commit()
@@ -215,15 +216,17 @@ impl Database {
 
     /// Returns the store location that was recorded for `mount`.
     pub(crate) fn location(&self, mount: &MountName) -> heed::Result<Option<Vec<u8>>> {
-        let (_guard, trees) = (self.crash_marker.enter(), self.trees());
+        let _guard = self.crash_marker.enter();
+        let trees = self.trees();
         let txn = trees.env.read_txn()?;
         Ok(trees.about.get(&txn, &location_key(mount))?.map(<[u8]>::to_vec))
     }
 
     /// Records the store location of each mount, in one transaction.
     pub(crate) fn record_locations(&self, mounts: &[&(MountName, String)]) -> heed::Result<()> {
-        let (_guard, _writing, trees) =
-            (self.crash_marker.enter(), self.writing.lock(), self.trees());
+        let _guard = self.crash_marker.enter();
+        let _writing = self.writing.lock();
+        let trees = self.trees();
         let mut txn = trees.env.write_txn()?;
         for (mount, location) in mounts {
             trees.about.put(&mut txn, &location_key(mount), location.as_bytes())?;
@@ -236,8 +239,9 @@ impl Database {
         if self.runs.distrusts_all() {
             return Ok(());
         }
-        let (_guard, _writing, trees) =
-            (self.crash_marker.enter(), self.writing.lock(), self.trees());
+        let _guard = self.crash_marker.enter();
+        let _writing = self.writing.lock();
+        let trees = self.trees();
         let mut txn = trees.env.write_txn()?;
         self.runs.write(&trees.about, &mut txn)?;
         trees.about.put(&mut txn, CLEAN_KEY, &[1])?;
@@ -251,8 +255,9 @@ impl Database {
         mut make: impl FnMut(&Tree, &mut RwTxn<'_>, &[u8], &PendingChange) -> heed::Result<()>,
         validate: impl Fn(&LmdbTrees, &RoTxn<'_>) -> heed::Result<()>,
     ) -> heed::Result<()> {
-        let (_guard, mut writing, trees) =
-            (self.crash_marker.enter(), self.writing.lock(), self.trees());
+        let _guard = self.crash_marker.enter();
+        let mut writing = self.writing.lock();
+        let trees = self.trees();
         if let Some(dirty) = &mut *writing {
             dirty.extend(changes.keys().map(|key| (table, key.clone())));
         }

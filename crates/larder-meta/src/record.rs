@@ -89,7 +89,8 @@ pub(crate) fn decode(
         LAYOUT_WITHOUT_RUN => FIRST_RUN,
         _ => return None,
     };
-    let (is_leaf, execute_bits) = (kind & LEAF != 0, kind >> EXECUTE_SHIFT & 0o7);
+    let is_leaf = kind & LEAF != 0;
+    let execute_bits = kind >> EXECUTE_SHIFT & 0o7;
     let kind = kind & ((1 << EXECUTE_SHIFT) - 1);
     let checked = UnixMillis(rest.u64()?.cast_signed());
     let fact = match kind {

@@ -69,7 +69,8 @@ fn copy_step(
     table: MetaTable,
     start: &Bound<Vec<u8>>,
 ) -> heed::Result<Option<Vec<u8>>> {
-    let (reading, mut writing) = (old.env.read_txn()?, new.env.write_txn()?);
+    let reading = old.env.read_txn()?;
+    let mut writing = new.env.write_txn()?;
     let range = (start.as_ref().map(Vec::as_slice), Bound::Unbounded);
     let mut last = None;
     for (count, entry) in (1..=STEP).zip(old.tree(table).range(&reading, &range)?) {
@@ -83,7 +84,8 @@ fn copy_step(
 
 /// Copies the keys that were modified during the rewrite, and the header tree.
 fn copy_changes(old: &LmdbTrees, new: &LmdbTrees, dirty: DirtyKeys) -> heed::Result<()> {
-    let (reading, mut writing) = (old.env.read_txn()?, new.env.write_txn()?);
+    let reading = old.env.read_txn()?;
+    let mut writing = new.env.write_txn()?;
     for (table, key) in dirty {
         match old.tree(table).get(&reading, &key)? {
             Some(record) => new.tree(table).put(&mut writing, &key, record)?,

@@ -176,7 +176,8 @@ impl MetaStore {
 
     /// Returns the mounts that have cached entries and whose names begin with `start`.
     pub fn mounts(&self, start: &str) -> Result<Vec<MountName>> {
-        let (mut names, mut after) = (Vec::new(), None::<Vec<u8>>);
+        let mut names = Vec::new();
+        let mut after = None::<Vec<u8>>;
         while let Some((key, _)) =
             self.scan(MetaTable::Statuses, start.as_bytes(), after.as_deref(), 1)?.pop()
         {
@@ -332,7 +333,8 @@ impl MetaStore {
     }
 
     fn remove_mount(&self, mount: &MountName) -> Result<()> {
-        let (prefix, mut last) = (key::encode_prefix(mount, ""), None::<Vec<u8>>);
+        let prefix = key::encode_prefix(mount, "");
+        let mut last = None::<Vec<u8>>;
         loop {
             self.shared.wait_for_capacity()?;
             let records = self.scan(MetaTable::Statuses, &prefix, last.as_deref(), VISIT_STEP)?;

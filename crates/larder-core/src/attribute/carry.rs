@@ -131,8 +131,8 @@ impl Route {
     /// Returns whether a copy on this route is written with an attribute, if its source has it.
     pub fn keeps(&self, kind: Attribute) -> bool {
         use StoreFamily::{Azure, Directory, Plain, S3};
-        let (is_same_family, is_near) =
-            (self.from == self.to, self.distance != Distance::OtherStore);
+        let is_same_family = self.from == self.to;
+        let is_near = self.distance != Distance::OtherStore;
         match kind {
             Attribute::Permissions => true,
             Attribute::ContentHeaders | Attribute::UserMetadata | Attribute::ModificationTime => {
@@ -335,15 +335,19 @@ mod tests {
     }
 
     fn s3(endpoint: Option<&str>, bucket: &str) -> StoreProfile {
-        let (endpoint, bucket) = (endpoint.map(str::to_owned), bucket.to_owned());
+        let endpoint = endpoint.map(str::to_owned);
+        let bucket = bucket.to_owned();
         StoreProfile { family: StoreFamily::S3, endpoint, bucket }
     }
 
     #[test]
     fn encryption_is_never_weakened() {
-        let (amazon, private) = (s3(None, "a"), s3(Some("http://minio"), "a"));
-        let (other, disk) = (s3(None, "b"), StoreProfile::local());
-        let (none, key) = (Encryption::None, Encryption::ManagedKey);
+        let amazon = s3(None, "a");
+        let private = s3(Some("http://minio"), "a");
+        let other = s3(None, "b");
+        let disk = StoreProfile::local();
+        let none = Encryption::None;
+        let key = Encryption::ManagedKey;
         for (from, to, source, encryption, written) in [
             (&amazon, &amazon, &KMS[..], key, Some(&KMS[..])),
             (&amazon, &other, &KMS, none, Some(&KMS)),

@@ -113,7 +113,8 @@ const fn block_shift_tables() -> [[u32; 256]; 4] {
 
 /// Multiplies two polynomials modulo the CRC-32C polynomial.
 const fn multiply(a: u32, mut b: u32) -> u32 {
-    let (mut product, mut bit) = (0, ONE);
+    let mut product = 0;
+    let mut bit = ONE;
     while bit != 0 {
         if a & bit != 0 {
             product ^= b;
@@ -126,7 +127,8 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
 
 /// Returns x raised to `exponent`, modulo the CRC-32C polynomial.
 const fn power_of_x(mut exponent: u64) -> u32 {
-    let (mut power, mut square) = (ONE, ONE >> 1);
+    let mut power = ONE;
+    let mut square = ONE >> 1;
     while exponent > 0 {
         if exponent & 1 == 1 {
             power = multiply(power, square);

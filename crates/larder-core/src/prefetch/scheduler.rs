@@ -112,7 +112,8 @@ impl PrefetchScheduler {
         if let Some(permit) = self.take_room(predictor) {
             return permit.spawn(runtime, prefetch);
         }
-        let (this, handle) = (Arc::clone(self), runtime.clone());
+        let this = Arc::clone(self);
+        let handle = runtime.clone();
         TaskKind::Prefetch
             .spawn_on(runtime, async move { this.admit(predictor).await.spawn(&handle, prefetch) });
     }
@@ -146,8 +147,8 @@ impl PrefetchScheduler {
 
     /// Moves on to the monotonic time `now`. Call this on misses, so that warm reads need no clock.
     pub fn advance(&self, now: Duration) {
-        let ((period, accounts), now) =
-            (&mut *self.accounts.lock(), now.as_secs() / PERIOD.as_secs());
+        let (period, accounts) = &mut *self.accounts.lock();
+        let now = now.as_secs() / PERIOD.as_secs();
         // No evidence is left after 64 halvings.
         for _ in (*period..now).take(64) {
             for (account, lane) in accounts.iter_mut().zip(&self.lanes) {

@@ -37,7 +37,9 @@ fn after_waste(predictor: Predictor) -> Arc<PrefetchScheduler> {
 
 #[test]
 fn each_predictor_has_its_metrics() {
-    let (metrics, mut registry, mut text) = (Metrics::new(), Default::default(), String::new());
+    let metrics = Metrics::new();
+    let mut registry = Default::default();
+    let mut text = String::new();
     metrics.register(&mut registry);
     for predictor in ALL {
         metrics.prefetch.record_fetch(predictor, 10);
@@ -55,7 +57,8 @@ fn each_predictor_has_its_metrics() {
 #[test]
 fn greedy_predictors_neither_exceed_the_budget_nor_starve_another() {
     for seed in 0..10 {
-        let (scheduler, random) = (Arc::<PrefetchScheduler>::default(), Random::seeded(seed));
+        let scheduler = Arc::<PrefetchScheduler>::default();
+        let random = Random::seeded(seed);
         let mut held = ALL.map(|_| Vec::new());
         for _ in 0..300 {
             let at = random.below(ALL.len() as u64) as usize;
@@ -85,8 +88,10 @@ fn predictors_with_a_limit_reach_it_together_and_next_to_a_greedy_one() {
 #[test]
 fn waiting_prefetches_are_admitted_in_order() {
     let scheduler = Arc::<PrefetchScheduler>::default();
-    let (mut held, mut context) = (take_all(&scheduler, Model), Context::from_waker(Waker::noop()));
-    let (mut first, mut second) = (pin!(scheduler.admit(Model)), pin!(scheduler.admit(Model)));
+    let mut held = take_all(&scheduler, Model);
+    let mut context = Context::from_waker(Waker::noop());
+    let mut first = pin!(scheduler.admit(Model));
+    let mut second = pin!(scheduler.admit(Model));
     assert!(first.as_mut().poll(&mut context).is_pending());
     held.pop();
     assert!(second.as_mut().poll(&mut context).is_pending());
@@ -98,7 +103,8 @@ fn waiting_prefetches_are_admitted_in_order() {
 
 #[test]
 fn a_predictor_whose_data_is_read_within_a_period_is_never_limited() {
-    let (scheduler, random) = (PrefetchScheduler::default(), Random::seeded(1));
+    let scheduler = PrefetchScheduler::default();
+    let random = Random::seeded(1);
     let mut reads = [0; 400];
     for step in 0..390 {
         scheduler.advance(PERIOD * step / 10);

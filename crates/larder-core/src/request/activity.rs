@@ -69,7 +69,8 @@ impl Activity {
 
     /// Counts bytes of a request or reply body.
     pub fn count_bytes(&self, bytes: u64) {
-        let (now, mut state) = (now(), self.0.state.lock());
+        let now = now();
+        let mut state = self.0.state.lock();
         state.bytes += bytes;
         state.stall_max = state.stall_max.max(now.saturating_sub(state.progress_at));
         state.progress_at = now;
@@ -104,7 +105,8 @@ impl Activity {
 
     /// Describes the request, which arrived at `started`, as of now.
     pub(super) fn report(&self, info: RequestInfo, started: Duration) -> RequestReport {
-        let (state, now) = (self.advanced(), now());
+        let state = self.advanced();
+        let now = now();
         let WaitSummary { times, current, peer, .. } = state.timeline.summary.clone();
         let intervals = state.timeline.intervals.iter().flatten().map(|&(wait, start, end)| {
             WaitInterval { wait, offset: start.saturating_sub(started), duration: end - start }
@@ -167,7 +169,8 @@ impl Drop for WaitGuard {
 impl SharedWork {
     /// Creates the record of new work. Its requests to peers join the current request's trace.
     pub fn for_current_request() -> Self {
-        let (trace, state) = (current::trace(), Mutex::default());
+        let trace = current::trace();
+        let state = Mutex::default();
         Self(Activity(Arc::new(ActivityRecord { trace, is_shared: true, state })))
     }
 
@@ -188,6 +191,7 @@ pub(super) fn run_in<F: Future>(
     activity: Option<Activity>,
     work: F,
 ) -> impl Future<Output = F::Output> + Unpin {
-    let (mut scope, mut work) = (activity.map(Scope::of), Box::pin(work));
+    let mut scope = activity.map(Scope::of);
+    let mut work = Box::pin(work);
     poll_fn(move |context| current::enter(&mut scope, || work.as_mut().poll(context)))
 }

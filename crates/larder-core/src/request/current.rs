@@ -116,7 +116,8 @@ pub fn wait(wait: Wait) -> WaitGuard {
 
 /// Awaits `future`. If it is not ready at once, the current request is marked as waiting.
 pub async fn waiting<F: Future>(wait: Wait, future: F) -> F::Output {
-    let (mut pending, mut future) = (PendingWait::default(), pin!(future));
+    let mut pending = PendingWait::default();
+    let mut future = pin!(future);
     poll_fn(|context| pending.observe(wait, Pin::as_mut(&mut future).poll(context))).await
 }
 

@@ -127,7 +127,8 @@ impl LatencySeries {
         ];
         let bounds = BUCKET_BOUNDS.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
         let buckets: Vec<_> = bounds.zip(self.counts).collect();
-        let (sum, count) = (self.sum.as_secs_f64(), self.counts.iter().sum());
+        let sum = self.sum.as_secs_f64();
+        let count = self.counts.iter().sum();
         family.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
 }

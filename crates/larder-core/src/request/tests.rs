@@ -109,7 +109,8 @@ fn follower_shows_the_wait_of_shared_work() {
 fn large_transfer_is_slow_only_if_it_stalls_or_crawls() {
     let report = Activity::new(None, String::new(), 0).report(READ, now());
     let is_slow = |elapsed, stall, bytes| {
-        let (elapsed, stall_max) = (seconds(elapsed), seconds(stall));
+        let elapsed = seconds(elapsed);
+        let stall_max = seconds(stall);
         RequestReport { elapsed, stall_max, bytes, ..report.clone() }.is_slow(seconds(5))
     };
     assert!(!is_slow(4, 4, 0) && is_slow(5, 1, 1000));

@@ -71,7 +71,8 @@ impl Timeline {
     /// the state of the shared work that the request follows, and that work's waits since the last
     /// call. Their order is not known, so they are laid out with the queues first.
     pub(super) fn advance(&mut self, now: Duration, followed: Option<(&WaitSummary, WaitTimes)>) {
-        let (mut start, end) = (self.charged_to, self.charged_to.max(now));
+        let mut start = self.charged_to;
+        let end = self.charged_to.max(now);
         self.charged_to = end;
         let own = Wait::ALL.into_iter().find(|wait| self.open[*wait as usize] > 0);
         self.summary.current = own.or(followed.as_ref().and_then(|(work, _)| work.current));

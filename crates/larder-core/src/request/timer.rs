@@ -48,7 +48,8 @@ impl RequestTimer {
             None => Scope::new(),
             trace => Scope::of(Activity::new(trace, String::new(), 0)),
         };
-        let (tracker, ending) = (Arc::clone(tracker), Ending::Cancelled);
+        let tracker = Arc::clone(tracker);
+        let ending = Ending::Cancelled;
         Self { tracker, info, started, scope: Some(scope), id: None, ending }
     }
 

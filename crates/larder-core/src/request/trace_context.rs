@@ -31,7 +31,10 @@ impl TraceContext {
     pub fn parse(value: &[u8]) -> Option<Self> {
         let mut fields = value.trim_ascii().split(|&byte| byte == b'-');
         let mut field = |digits| hexadecimal(fields.next().filter(|it| it.len() == digits)?);
-        let (version, trace_id, span_id, flags) = (field(2)?, field(32)?, field(16)?, field(2)?);
+        let version = field(2)?;
+        let trace_id = field(32)?;
+        let span_id = field(16)?;
+        let flags = field(2)?;
         // Later versions may append fields.
         let has_valid_end = version != 0 || fields.next().is_none();
         let span_id = u64::try_from(span_id).ok()?;

@@ -36,7 +36,8 @@ fn path(key: &str) -> Path {
 }
 
 fn present(version: &str, length: u64) -> MetadataEntry {
-    let (version, modified) = (Version::new(version), UnixMillis(5));
+    let version = Version::new(version);
+    let modified = UnixMillis(5);
     let fact = PathState::Present(FileStatus {
         length,
         version,

@@ -63,7 +63,8 @@ fn bit_flips_are_never_served_and_crash_at_most_once() {
         fs::write(&data, &bytes).expect("written");
         let file = OpenOptions::new().write(true).open(&data).expect("writable");
         for _ in 0..FLIPS {
-            let (at, bit) = (random.below(bytes.len() as u64), random.below(8));
+            let at = random.below(bytes.len() as u64);
+            let bit = random.below(8);
             file.write_all_at(&[bytes[at as usize] ^ 1 << bit], at).expect("written");
         }
         let first = use_in_a_child(damaged.path());

@@ -412,7 +412,8 @@ impl ClassTable {
     pub(crate) fn over_quota(&self) -> Vec<(ClassNumber, ExceededQuota)> {
         let numbers = (0..self.entries.len()).map(|at| ClassNumber(at as u8));
         let over = numbers.filter_map(|number| {
-            let (rule, used) = (self.rule(number), self.quota_usage(number));
+            let rule = self.rule(number);
+            let used = self.quota_usage(number);
             if rule.quota_files.is_some_and(|quota| used.files > quota) {
                 Some((number, ExceededQuota::Files))
             } else if rule.quota_bytes.is_some_and(|quota| used.bytes > quota) {
@@ -469,7 +470,8 @@ mod tests {
     fn class_number_is_not_reused_while_in_use() {
         let mut classes = ClassTable::new();
         classes.set(&[rule(A), rule(B)]).unwrap();
-        let (a, b) = (classes.number(A), classes.number(B));
+        let a = classes.number(A);
+        let b = classes.number(B);
         classes.add_file(a);
         classes.set(&[rule(B)]).unwrap();
         assert_eq!((classes.number(A), classes.number(B)), (ClassNumber::NONE, b));
@@ -548,7 +550,8 @@ mod tests {
     fn contents_expire_by_their_admission() {
         let mut classes = ClassTable::new();
         classes.set(&[ClassRule { ttl: Some(Duration::from_secs(10)), ..rule(A) }]).unwrap();
-        let (a, admitted) = (classes.number(A), AdmissionTime::at(UnixMillis(5_000)));
+        let a = classes.number(A);
+        let admitted = AdmissionTime::at(UnixMillis(5_000));
         assert!(!classes.is_expired(a, admitted, || UnixMillis(14_999)));
         assert!(classes.is_expired(a, admitted, || UnixMillis(15_000)));
         assert!(!classes.is_expired(a, admitted, || UnixMillis(0)), "clocks may step back");

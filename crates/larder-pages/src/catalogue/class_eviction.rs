@@ -54,7 +54,8 @@ impl Catalogue {
 
     /// Returns the eviction policy's handle for the segment in `slot`.
     pub(crate) fn policy_handle(&self, slot: u32) -> SegmentHandle {
-        let (run, name) = (self.segments[slot as usize].run, hash(self.key_of(slot)));
+        let run = self.segments[slot as usize].run;
+        let name = hash(self.key_of(slot));
         SegmentHandle { run, lane: self.lane_of(slot), name }
     }
 
@@ -123,7 +124,8 @@ impl Catalogue {
         self.classes.add_file(number);
         let lane = self.classes.lane(number, directory).expect("the lane was created above");
         for slot in slots {
-            let (weight, cost) = (self.weight(slot), self.cost_of(slot));
+            let weight = self.weight(slot);
+            let cost = self.cost_of(slot);
             self.classes.update_bytes(self.class_of(slot), weight, 0);
             self.classes.update_bytes(number, 0, weight);
             let pages = self.pages_in(slot);
@@ -177,7 +179,9 @@ impl Catalogue {
     /// Selects the next victim in `lane`.
     fn victim(&mut self, lane: LaneIndex, growing: &Range<u32>) -> Option<NodeId> {
         self.update_time();
-        let (segments, runs, smalls) = (&self.segments, &self.runs, &self.slab_table);
+        let segments = &self.segments;
+        let runs = &self.runs;
+        let smalls = &self.slab_table;
         let is_pinned = |slot: NodeId| match slot.as_small() {
             Some(number) => smalls.is_pinned(SlotId(number)),
             None => segments[runs.segment(slot) as usize].pins > 0,

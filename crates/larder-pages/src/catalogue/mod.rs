@@ -265,7 +265,8 @@ impl Catalogue {
         let before = if filled.fresh { 0 } else { weighed };
         let pages = self.pages_in(slot).union(&filled.added);
         self.set_pages(slot, &pages);
-        let (directory, class) = (self.resident_of(slot).directory, self.class_of(slot));
+        let directory = self.resident_of(slot).directory;
+        let class = self.class_of(slot);
         let weight = self.weight(slot);
         if self.is_listed(slot) {
             let cost = self.cost_of(slot);
@@ -359,7 +360,8 @@ impl Catalogue {
         let Some(slot) = self.slot_of(key) else { return 0 };
         self.invalidate_readers(key.content);
         let before = self.weight(slot);
-        let (kept, class) = (self.pages_in(slot).minus(pages), self.class_of(slot));
+        let kept = self.pages_in(slot).minus(pages);
+        let class = self.class_of(slot);
         self.set_pages(slot, &kept);
         let after = self.weight(slot);
         let cost = self.cost_of(slot);
@@ -399,7 +401,8 @@ impl Catalogue {
         self.directory_mut(new.directory).segments += 1;
         let has_rule = self.residents[resident as usize].class != ClassNumber::NONE;
         self.segments[slot as usize].run.is_replica = new.is_replica && !has_rule;
-        let (class, weight) = (self.class_of(slot), self.weight(slot));
+        let class = self.class_of(slot);
+        let weight = self.weight(slot);
         self.classes.update_bytes(class, 0, weight);
         self.ensure_lane(class, new.directory);
         slot
@@ -437,7 +440,8 @@ impl Catalogue {
         self.policy_handle(slot).remove(&mut self.policy);
         self.runs.release(self.segments[slot as usize].run);
         let SegmentEntry { resident, index, next, previous, .. } = self.segments[slot as usize];
-        let (class, weight) = (self.class_of(slot), self.weight(slot));
+        let class = self.class_of(slot);
+        let weight = self.weight(slot);
         self.classes.update_bytes(class, weight, 0);
         self.by_segment.remove(&(resident, index));
         if previous == NONE {
@@ -462,7 +466,8 @@ impl Catalogue {
         let Some(removed) = self.pending_removals.get_mut(&resident) else { return };
         removed.references -= 1;
         if removed.references == 0 {
-            let (directory, bytes) = (removed.directory, removed.bytes);
+            let directory = removed.directory;
+            let bytes = removed.bytes;
             self.pending_removals.remove(&resident);
             self.residents_free.push(resident);
             self.release(directory, bytes);

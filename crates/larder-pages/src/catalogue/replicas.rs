@@ -45,8 +45,11 @@ impl Catalogue {
         if self.segments[slot as usize].run.is_replica == is_replica || !self.is_listed(slot) {
             return;
         }
-        let (member, before) = (self.policy_handle(slot), self.class_of(slot));
-        let (weight, cost, pages) = (self.weight(slot), self.cost_of(slot), self.pages_in(slot));
+        let member = self.policy_handle(slot);
+        let before = self.class_of(slot);
+        let weight = self.weight(slot);
+        let cost = self.cost_of(slot);
+        let pages = self.pages_in(slot);
         self.segments[slot as usize].run.is_replica = is_replica;
         let class = self.class_of(slot);
         self.ensure_lane(class, resident.directory);

@@ -207,8 +207,8 @@ impl ReadTotals {
     /// Estimates the curve of one account (a group of reads). `sizes_error` is the relative error
     /// of each simulated cache's size compared with its sampled workload.
     fn curve(&self, strata: &Strata, rate: f64, sizes_error: [f64; HALVES.len()]) -> AccountCurve {
-        let (reads, bytes) =
-            (self.reads.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed));
+        let reads = self.reads.load(Ordering::Relaxed);
+        let bytes = self.bytes.load(Ordering::Relaxed);
         // Skip the regression for the many accounts that are reserved for future mounts.
         if reads == 0 {
             return AccountCurve::default();

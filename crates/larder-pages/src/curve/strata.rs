@@ -60,7 +60,8 @@ impl Strata {
         let pairs = || self.0.iter().map(&of);
         let (read, missed) = pairs().fold((0.0, 0.0), |sum, pair| (sum.0 + pair.0, sum.1 + pair.1));
         let strata = STRATA as f64;
-        let (mean_read, mean_missed) = (read / strata, missed / strata);
+        let mean_read = read / strata;
+        let mean_missed = missed / strata;
         let deviations = || pairs().map(|pair| (pair.0 - mean_read, pair.1 - mean_missed));
         let variance: f64 = deviations().map(|(read, _)| read * read).sum();
         let covariance: f64 = deviations().map(|(read, missed)| read * missed).sum();

@@ -90,10 +90,12 @@ fn simulated(trace: &Trace, capacity: u64) -> Ratios {
 /// sampling rate.
 fn compare(name: &str, trace: &Trace, capacity: u64) -> f64 {
     let sampler = MissRatioSampler::with_segments_max(capacity, 1, 4_096);
-    let (sampled, simulated) = (sampled(trace, &sampler), simulated(trace, capacity));
+    let sampled = sampled(trace, &sampler);
+    let simulated = simulated(trace, capacity);
     let near = |one: f64, other: f64| (one - other).abs() <= 0.03;
     for (at, scale) in SCALES.into_iter().enumerate() {
-        let (sampled, simulated) = (sampled[at], simulated[at]);
+        let sampled = sampled[at];
+        let simulated = simulated[at];
         assert!(
             near(sampled.0, simulated.0) && near(sampled.1, simulated.1),
             "{name} at {scale}: sampled {sampled:?}, simulated {simulated:?}"

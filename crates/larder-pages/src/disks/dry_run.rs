@@ -22,7 +22,8 @@ use crate::open::is_disk_failure;
 /// # Errors
 /// As opening would: for any misconfigured directory, or if the disks of all have failed.
 pub fn check_directories(paths: &[PathBuf], predecessor: u32) -> Result<()> {
-    let (mut seen, mut failures) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut failures = 0;
     for path in paths {
         if !seen.insert(resolve(path)) {
             return Err(Error::invalid(format!(

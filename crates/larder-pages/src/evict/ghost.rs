@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn oldest_entry_is_replaced() {
         let mut ghost = GhostTable::new(WAYS);
-        let (name, count) = (|nth: u64| nth << 32, WAYS as u64 + 1);
+        let name = |nth: u64| nth << 32;
+        let count = WAYS as u64 + 1;
         for nth in 1..=count {
             let evicted_at = u16::MAX.wrapping_add(nth as u16);
             ghost.insert(name(nth), EvictionHistory { evicted_at, ..memory(nth) });

@@ -48,7 +48,8 @@ impl QueueNodes {
             }
             return;
         };
-        let (group, at) = ((number / GROUP) as usize, (number % GROUP) as usize);
+        let group = (number / GROUP) as usize;
+        let at = (number % GROUP) as usize;
         if self.groups.len() <= group {
             self.groups.resize(group + 1, Vec::new());
         }

@@ -180,7 +180,8 @@ impl EvictionPolicy {
 
     /// Updates the weight of a section.
     pub(crate) fn resize(&mut self, slot: NodeId, lane: LaneIndex, hash: u64, weight: u64) {
-        let (lane, weight) = (&mut self.lanes[lane.0 as usize], units(weight));
+        let lane = &mut self.lanes[lane.0 as usize];
+        let weight = units(weight);
         lane.queues.resize(&mut self.nodes, slot, weight);
         if let Some(selector) = &mut lane.selector
             && selector.samples(hash)

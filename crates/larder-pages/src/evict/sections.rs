@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn section_is_queued_from_its_first_page() {
         let mut policy = EvictionPolicy::new(&[1 << 30]);
-        let (lane, mut runs) = (LaneIndex(0), NodeRanges::default());
+        let lane = LaneIndex(0);
+        let mut runs = NodeRanges::default();
         let handle = SegmentHandle { run: runs.allocate(0, 512), lane, name: 77 };
         let cost = |pages: &PageSet| u64::from(pages.count()) << 16;
         let pages: PageSet = [1, 2, 80].into_iter().collect();

@@ -126,7 +126,8 @@ impl RuleSelector {
             }
         }
         let leads = (0..RULES.len()).filter_map(|rule| {
-            let (won, lost) = (self.won[rule][self.leader], self.won[self.leader][rule]);
+            let won = self.won[rule][self.leader];
+            let lost = self.won[self.leader][rule];
             (won - lost > SIGNIFICANCE * (won + lost).sqrt()).then_some((rule, won - lost))
         });
         if let Some((best, _)) = leads.max_by(|(_, one), (_, other)| one.total_cmp(other)) {
@@ -165,7 +166,8 @@ impl RuleSelector {
     }
 
     fn downsample(&mut self, keep: impl Fn(u64, u32) -> bool) {
-        let (capacity, halvings) = (self.capacity >> self.halvings, self.halvings);
+        let capacity = self.capacity >> self.halvings;
+        let halvings = self.halvings;
         for miniature in &mut self.miniatures {
             miniature.downsample(|hash| keep(hash, halvings), capacity);
         }
@@ -299,7 +301,8 @@ mod tests {
         );
         let rule = winner(&mut selector, drift(0).chain(drift(200_000)));
         assert!(selector.halvings > 0, "the sampling rate should be below 1");
-        let (lru, kept) = (selector.won[2][0], selector.won[0][2]);
+        let lru = selector.won[2][0];
+        let kept = selector.won[0][2];
         assert!(
             lru >= kept && rule != RULES[3],
             "recency should win on a drifting workload: {:?}",
@@ -311,10 +314,12 @@ mod tests {
 
     #[test]
     fn rule_is_stable_when_all_perform_equally() {
-        let (random, mut selector) = (Random::seeded(5), RuleSelector::new(500));
+        let random = Random::seeded(5);
+        let mut selector = RuleSelector::new(500);
         let mut takeovers = 0;
         for _ in 0..50_000 {
-            let (leader, hash) = (selector.leader, Random::seeded(random.below(1_000)).next());
+            let leader = selector.leader;
+            let hash = Random::seeded(random.below(1_000)).next();
             selector.read(hash, 1, Hour::default());
             takeovers += u32::from(selector.leader != leader);
         }
@@ -404,7 +409,8 @@ mod tests {
     fn halving_restarts_a_partial_sample() {
         let mut selector = RuleSelector::new(10_000);
         winner(&mut selector, (0..50_000).map(|at| at % 20_000));
-        let (before, leader) = (selector.halvings, selector.leader);
+        let before = selector.halvings;
+        let leader = selector.leader;
         assert!(before > 0);
         selector.halve(|hash| hash.is_multiple_of(2), 5_000);
         assert_eq!((selector.halvings, selector.leader), (0, leader));

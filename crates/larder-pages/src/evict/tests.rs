@@ -160,7 +160,8 @@ fn a_long_scan_spares_a_hot_set_that_rests_for_a_night() {
 
 #[test]
 fn shuffled_epochs_over_twice_the_capacity_keep_a_stable_half() {
-    let (random, mut cache) = (Random::seeded(8), Cache::new(1_000));
+    let random = Random::seeded(8);
+    let mut cache = Cache::new(1_000);
     let hits: Vec<_> = (0..8).map(|_| pass(&mut cache, shuffled(0..2_000, &random))).collect();
     assert!(hits[2..].iter().all(|hits| *hits > 900), "{hits:?}");
 }
@@ -197,7 +198,8 @@ fn recently_evicted_entry_is_readmitted() {
 
 #[test]
 fn smaller_entry_wins_at_equal_frequency() {
-    let (random, mut cache) = (Random::seeded(2), CacheSimulation::new(400 << 20));
+    let random = Random::seeded(2);
+    let mut cache = CacheSimulation::new(400 << 20);
     let mut hits = [0_u32; 2];
     for _ in 0..40_000 {
         let name = random.below(400);
@@ -257,9 +259,11 @@ fn growing_segment_is_evicted_last() {
 #[test]
 fn halved_simulation_matches_a_small_one() {
     let kept = |name: u64| name.is_multiple_of(2);
-    let (random, capacity) = (Random::seeded(8), 400 * WEIGHT);
+    let random = Random::seeded(8);
+    let capacity = 400 * WEIGHT;
     let mut reads = move || hash(random.below(2_000) * random.below(2_000) / 2_000);
-    let (mut cut, mut small) = (CacheSimulation::new(capacity), CacheSimulation::new(capacity / 2));
+    let mut cut = CacheSimulation::new(capacity);
+    let mut small = CacheSimulation::new(capacity / 2);
     for name in std::iter::repeat_with(&mut reads).take(40_000) {
         cut.read(name, 0..1, WEIGHT);
         if kept(name) {
@@ -268,7 +272,8 @@ fn halved_simulation_matches_a_small_one() {
     }
     cut.halve(kept, capacity / 2);
     assert!(cut.segments() <= 200 && cut.segments() > 150, "{}", cut.segments());
-    let (mut missed, mut of) = ([0, 0], 0);
+    let mut missed = [0, 0];
+    let mut of = 0;
     for name in std::iter::repeat_with(&mut reads).take(6_000).filter(|name| kept(*name)) {
         of += 1;
         missed[0] += cut.read(name, 0..1, WEIGHT);
@@ -282,7 +287,8 @@ fn hot_sections_outlive_cold_ones_in_a_segment() {
     const PAGE: u64 = 64 << 10;
     let mut simulation = CacheSimulation::new(64 * 256 * PAGE);
     // In each of 256 segments, one sixteenth is read repeatedly and the rest occasionally.
-    let (mut hits, mut reads) = (0, 0);
+    let mut hits = 0;
+    let mut reads = 0;
     for round in 0..60_u64 {
         for name in (0..256).map(hash) {
             reads += 1;
@@ -332,7 +338,8 @@ impl Lru {
 
 /// Returns the miss counts of the policy and of LRU on `trace`.
 fn misses(segments: u64, trace: impl Iterator<Item = u64>) -> (u64, u64) {
-    let (mut cache, mut lru) = (Cache::new(segments), Lru(segments, Vec::new()));
+    let mut cache = Cache::new(segments);
+    let mut lru = Lru(segments, Vec::new());
     trace.fold((0, 0), |(ours, lrus), name| {
         (ours + u64::from(!cache.read(name)), lrus + u64::from(!lru.read(name)))
     })
@@ -356,7 +363,8 @@ fn policy_adapts_between_workloads() {
     let hits = looped.filter(|name| cache.read(*name)).count();
     assert!(hits > 20 * 300 * 2 / 5, "half of the loop fits, but there were only {hits} hits");
     let mut lru = Lru(150, Vec::new());
-    let (mut ours, mut lrus) = (0, 0);
+    let mut ours = 0;
+    let mut lrus = 0;
     for name in moving {
         ours += u64::from(!cache.read(name));
         lrus += u64::from(!lru.read(name));

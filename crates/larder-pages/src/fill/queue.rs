@@ -377,7 +377,8 @@ mod tests {
     #[test]
     fn only_owned_pages_use_the_reserve() {
         let limits = QueueLimits { bytes_max: 3 * BASE_BYTES_MAX, writing_max: 0, threads: 1 };
-        let (queue, lane) = (FillQueue::new(limits, 1), LaneIndex(0));
+        let queue = FillQueue::new(limits, 1);
+        let lane = LaneIndex(0);
         let bytes = Bytes::from(vec![0; PAGE_SIZE as usize]);
         let is_accepted = |ownership, index| {
             let page = NewPage {

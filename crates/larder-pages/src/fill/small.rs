@@ -165,7 +165,8 @@ fn find_existing(
     directory: LaneIndex,
     page: &NewPage,
 ) -> Result<ExistingPage, FillAbort> {
-    let (content, small) = (page.content, SmallPage::new(page.content, page.index));
+    let content = page.content;
+    let small = SmallPage::new(page.content, page.index);
     let catalogue = shared.catalogue();
     if catalogue.small_readable(small, page.bytes.length()).is_some() {
         return Ok(ExistingPage::Cached);

@@ -194,7 +194,8 @@ impl BatchWrite<'_> {
                 let admitted = AdmissionTime::at(catalogue.clock.now());
                 let origin = AdmissionInfo { class: self.class, admitted };
                 let is_replica = self.ownership == Ownership::Replica;
-                let (key, length) = (self.key, self.length);
+                let key = self.key;
+                let length = self.length;
                 let new = NewSegment { key, length, directory, origin, is_replica };
                 catalogue.begin_fill(new, &self.set)
             };

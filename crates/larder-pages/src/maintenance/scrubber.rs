@@ -164,7 +164,8 @@ impl<'a> Scrubber<'a> {
             self.check_running()?;
             let Some(scan) = SlabScan::begin(shared, self.lane, from) else { return Ok(()) };
             let at = scan.file.at;
-            let (shares, share) = (u32::from(SHARES), u32::from(share));
+            let shares = u32::from(SHARES);
+            let share = u32::from(share);
             if at % shares == share {
                 self.scrub_slab(&scan)?;
             }
@@ -240,7 +241,8 @@ impl<'a> Scrubber<'a> {
             }
         };
         let first = key.segment.first_page().0;
-        let (mut bytes, mut suspects) = (0, PageSet::default());
+        let mut bytes = 0;
+        let mut suspects = PageSet::default();
         for run in pages.runs(STEP_PAGES) {
             let offset = PageIndex(first + run.start).start();
             let buffer_length = run.len() * PAGE_SIZE as usize;
@@ -451,7 +453,8 @@ mod tests {
         shared.catalogue().reads += 1;
         assert!(scrubber.is_disk_busy(), "a read should mark the disk as busy");
         assert!(!scrubber.is_disk_busy(), "there was no read since the last check");
-        let (content, index) = (ContentId(1), PageIndex(0));
+        let content = ContentId(1);
+        let index = PageIndex(0);
         let bytes = PageBytes::from(bytes::Bytes::from_static(b"x"));
         let page = NewPage {
             ownership: crate::Ownership::Owned,

@@ -70,7 +70,8 @@ impl SizeClass {
         if at < FINE {
             return (at as u64 + 1) * FINE_STEP;
         }
-        let (doubling, within) = ((at - FINE) / STEPS, (at - FINE) % STEPS);
+        let doubling = (at - FINE) / STEPS;
+        let within = (at - FINE) % STEPS;
         let below = FINE_MAX << doubling;
         below + (within as u64 + 1) * below / STEPS as u64
     }

@@ -102,7 +102,8 @@ impl SlotEntry {
             return None;
         }
         let shape = PackedLength(u16::from_le_bytes(*body[20..].first_chunk()?));
-        let (length, is_second) = (shape.length(), shape.is_second());
+        let length = shape.length();
+        let is_second = shape.is_second();
         let fits = SizeClass::for_length(u64::from(length)) == Some(slab.class);
         let checksum = u32::from_le_bytes(*body[16..].first_chunk()?);
         let class = u16::from_le_bytes(*body[22..].first_chunk()?);

@@ -91,7 +91,8 @@ pub(super) fn clear_entries(file: &File, slots: &Range<u32>) -> io::Result<()> {
 
 /// Zeroes a slot that shares a block with others, relying on fallocate(2) to zero partial blocks.
 pub(super) fn wipe(file: &File, class: SizeClass, slot: u32) -> io::Result<()> {
-    let (start, length) = (class.slot_offset(slot), class.slot_bytes());
+    let start = class.slot_offset(slot);
+    let length = class.slot_bytes();
     if length.is_multiple_of(BLOCK) {
         return Ok(());
     }

@@ -99,7 +99,9 @@ fn read_all(shared: &SharedState, directory: LaneIndex) -> io::Result<()> {
     let read = thread::scope(|scope| {
         let (sender, receiver) = sync_channel(AHEAD_MAX);
         for _ in 0..READERS.min(names.len()) {
-            let (sender, names, next) = (sender.clone(), &names, &next);
+            let sender = sender.clone();
+            let names = &names;
+            let next = &next;
             let reader = thread::Builder::new().name("larder-slabs".to_owned());
             reader
                 .spawn_scoped(scope, move || read_ahead(shared, directory, names, next, &sender))?;

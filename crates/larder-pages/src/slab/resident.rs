@@ -141,7 +141,8 @@ impl Catalogue {
         if access != AccessKind::Peek {
             self.reads += 1;
             self.update_time();
-            let (node, lane) = (NodeId::small(number.0), self.small_lane(number));
+            let node = NodeId::small(number.0);
+            let lane = self.small_lane(number);
             match access {
                 AccessKind::Read => self.policy.touch(node, lane, || hash(page)),
                 _ => self.policy.touch_first(node, lane),
@@ -406,7 +407,8 @@ impl Catalogue {
         let page = self.slab_table.small(number).entry().page;
         self.invalidate_readers(page.content);
         let directory = self.slab_table.slab(number.slab()).directory;
-        let (slot, lane) = (NodeId::small(number.0), self.small_lane(number));
+        let slot = NodeId::small(number.0);
+        let lane = self.small_lane(number);
         match why {
             RemovalCause::Evicted => self.policy.evicted(slot, lane, hash(page)),
             RemovalCause::Removed => self.policy.remove(slot, lane),

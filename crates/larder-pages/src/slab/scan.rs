@@ -43,7 +43,8 @@ impl Catalogue {
         let listed = (0..).zip(&slab.files).filter(|(_, small)| small.is_listed());
         let locations = listed.map(|(slot, small)| {
             let entry = small.entry();
-            let (page, length) = (entry.page, u64::from(entry.length));
+            let page = entry.page;
+            let length = u64::from(entry.length);
             let offset = class.slot_offset(slot);
             SlotLocation { page, length, checksum: entry.checksum, offset }
         });
@@ -65,7 +66,8 @@ impl<'a> SlabScan<'a> {
         for (nth, location) in self.files.iter().enumerate() {
             let end = location.offset + location.length;
             let joins = runs.last().is_some_and(|run| {
-                let (first, last) = (&self.files[run.start], &self.files[run.end - 1]);
+                let first = &self.files[run.start];
+                let last = &self.files[run.end - 1];
                 end.next_multiple_of(BLOCK) - first.offset / BLOCK * BLOCK <= bytes
                     && location.offset - (last.offset + last.length) <= GAP_MAX
             });

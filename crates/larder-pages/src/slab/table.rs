@@ -371,7 +371,8 @@ impl SlabTable {
     pub(super) fn vacate(&mut self, at: u32, range: Range<u32>) {
         self.change(at, |slots| slots.vacate(range.clone()));
         let slab = self.slab_mut(at);
-        let (lane, of) = (slab.directory.0 as usize, usize::from(slab.class().number()));
+        let lane = slab.directory.0 as usize;
+        let of = usize::from(slab.class().number());
         for slot in range {
             self.slab_mut(at).files[slot as usize] = SlotState::NONE;
             let freed = &mut self.directories[lane].freed[of];
@@ -442,7 +443,8 @@ impl SlabTable {
     pub(super) fn mark_removed(&mut self, at: u32) {
         let slab = self.slab_mut(at);
         slab.is_removed = true;
-        let (lane, of) = (slab.directory.0 as usize, usize::from(slab.class().number()));
+        let lane = slab.directory.0 as usize;
+        let of = usize::from(slab.class().number());
         self.directories[lane].open[of].remove(&at);
         self.removed += 1;
     }

@@ -54,8 +54,10 @@ fn put_async(store: &PageStore, pages: impl Iterator<Item = (u64, u32)>) -> Rece
 #[test]
 fn stuck_disk_does_not_affect_other_disks() {
     let scenario = FailScenario::setup();
-    let (stuck, healthy) = (tempdir().unwrap(), tempdir().unwrap());
-    let (both, index) = (with_queue(&[stuck.path(), healthy.path()]), Arc::new(MemoryIndex::new()));
+    let stuck = tempdir().unwrap();
+    let healthy = tempdir().unwrap();
+    let both = with_queue(&[stuck.path(), healthy.path()]);
+    let index = Arc::new(MemoryIndex::new());
     let open = || PageStore::open(both.clone(), index.clone(), Arc::new(Metrics::new())).unwrap();
     let store = open();
     let half = |name| (0..4).map(move |page| new_page(name, page, LENGTH)).collect();
@@ -109,7 +111,8 @@ fn put_paced(store: &PageStore, names: Range<u64>) -> Vec<Receiver<PutOutcome>> 
 #[test]
 fn fast_disk_takes_more_pages_than_a_slow_one() {
     let scenario = FailScenario::setup();
-    let (slow, fast) = (tempdir().unwrap(), tempdir().unwrap());
+    let slow = tempdir().unwrap();
+    let fast = tempdir().unwrap();
     let store = open(with_queue(&[slow.path(), fast.path()]));
     fail::cfg(disk_fail_point(slow.path()), "sleep(500)").unwrap();
     let outcomes = put_paced(&store, 0..600);
@@ -123,12 +126,14 @@ fn fast_disk_takes_more_pages_than_a_slow_one() {
 #[test]
 fn added_directory_takes_over_from_a_stuck_one() {
     let scenario = FailScenario::setup();
-    let (stuck, new) = (tempdir().unwrap(), tempdir().unwrap());
+    let stuck = tempdir().unwrap();
+    let new = tempdir().unwrap();
     let store = open(with_queue(&[stuck.path()]));
     fail::cfg(disk_fail_point(stuck.path()), "pause").unwrap();
     let outcomes = put_async(&store, (0..100).map(|name| (name, 0)));
     assert_eq!(outcomes.try_iter().count(), 36, "a single directory gets the entire queue");
-    let (path, capacity) = (new.path().to_path_buf(), ByteSize(64 * MIB));
+    let path = new.path().to_path_buf();
+    let capacity = ByteSize(64 * MIB);
     store.add_directory(&DirectoryOptions { path, capacity }).unwrap();
     let given_up = outcomes.try_iter().count();
     assert!(given_up >= 60, "queued pages are dropped to free the queue: {given_up}");

@@ -104,7 +104,8 @@ fn stuck_disk_blocks_no_caller() {
 #[test]
 fn failed_disk_leaves_service_and_the_other_continues() {
     let scenario = FailScenario::setup();
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let both = options(&[(first.path(), 8 * MIB), (second.path(), 8 * MIB)]);
     let metrics = Arc::new(Metrics::new());
     let store = PageStore::open(both, Arc::new(MemoryIndex::new()), metrics.clone()).unwrap();

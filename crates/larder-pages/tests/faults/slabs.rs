@@ -91,7 +91,8 @@ fn transient_emfile_loses_no_slab() {
 #[test]
 fn the_other_page_is_kept_while_the_first_is_being_drained() {
     let scenario = FailScenario::setup();
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let index = Arc::new(MemoryIndex::new());
     let store = open(first.path(), 8 * MIB, index);
     let length = 2 * PAGE_SIZE;
@@ -152,7 +153,8 @@ fn exceeding_the_slab_limit_leaves_no_file() {
 #[test]
 fn resuming_a_directory_does_not_block_others() {
     let scenario = FailScenario::setup();
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let index = Arc::new(MemoryIndex::new());
     let both = options(&[(first.path(), 8 * MIB), (second.path(), 8 * MIB)]);
     let store = PageStore::open(both, index, Arc::new(Metrics::new())).unwrap();
@@ -183,7 +185,8 @@ fn relocating_fill_keeps_the_pages_of_a_concurrent_fill() {
     let directories = [tempdir().unwrap(), tempdir().unwrap()];
     let both = options(&[(directories[0].path(), 8 * MIB), (directories[1].path(), 8 * MIB)]);
     let store = PageStore::open(both, Arc::new(MemoryIndex::new()), Arc::new(Metrics::new()));
-    let (store, length) = (store.unwrap(), 32 * MIB);
+    let store = store.unwrap();
+    let length = 32 * MIB;
     assert_eq!(put(&store, 1, 0, length), CACHED);
     let home = store.usage().iter().position(|usage| usage.segments == 1).unwrap();
     // Pin the content so that the drain cannot remove it.

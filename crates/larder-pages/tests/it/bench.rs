@@ -48,7 +48,9 @@ pub(crate) fn new_page(name: u64, page: u32, length: u64) -> NewPage {
     let bytes = page_bytes(name, page, length);
     let checksum = crc32c(&bytes);
     let index = PageIndex(page);
-    let (content, bytes, class) = (content(name), parts(bytes), ContentClass::NONE);
+    let content = content(name);
+    let bytes = parts(bytes);
+    let class = ContentClass::NONE;
     NewPage {
         content,
         length,

@@ -289,7 +289,8 @@ fn kill_repeatedly(rounds: u32) {
     let directory = tempdir().unwrap();
     let cache = directory.path().join("cache");
     let random = random();
-    let (mut survived, mut died_at_point) = (0, 0);
+    let mut survived = 0;
+    let mut died_at_point = 0;
     for round in 0..rounds {
         died_at_point += u64::from(kill_a_child(directory.path(), &random));
         assert!(allocated(&cache) <= CAPACITY, "capacity holds after a kill, round {round}");

@@ -194,7 +194,8 @@ fn capacity_is_capped_at_the_file_system_size() {
 
 #[test]
 fn two_directories_share_by_capacity() {
-    let (small, large) = (tempdir().unwrap(), tempdir().unwrap());
+    let small = tempdir().unwrap();
+    let large = tempdir().unwrap();
     let all = options(&[(small.path(), 4 * MIB), (large.path(), 12 * MIB)]);
     let index = Arc::new(MemoryIndex::new());
     let open = || PageStore::open(all.clone(), index.clone(), Arc::new(Metrics::new())).unwrap();
@@ -204,7 +205,8 @@ fn two_directories_share_by_capacity() {
         let pages = vec![new_page(name, 0, length), new_page(name, 1, length)];
         assert_eq!(put_all(&store, pages), [PutOutcome::Cached; 2]);
     }
-    let (few, many) = (files(small.path()).len(), files(large.path()).len());
+    let few = files(small.path()).len();
+    let many = files(large.path()).len();
     assert_eq!(few + many, 40);
     assert!((4..=16).contains(&few), "expected about a quarter of 40: {few}");
     for name in 40..400 {
@@ -263,7 +265,8 @@ fn reduced_capacity_is_enforced_after_a_crash() {
 
 #[test]
 fn records_of_a_directory_that_was_swapped_are_dropped() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let index = Arc::new(MemoryIndex::new());
     let store = open(first.path(), 8 * MIB, index.clone());
     put(&store, 1, 0, LONG);
@@ -314,7 +317,8 @@ fn add(path: &Path, capacity: u64) -> DirectoryOptions {
 
 #[test]
 fn a_directory_joins_while_the_store_is_open() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let index = Arc::new(MemoryIndex::new());
     let store = open(first.path(), 4 * MIB, index.clone());
     let length = LONG;
@@ -344,7 +348,8 @@ fn a_directory_joins_while_the_store_is_open() {
 
 #[test]
 fn a_drained_directory_is_empty_unlocked_and_stays_out() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let both = options(&[(first.path(), 8 * MIB), (second.path(), 8 * MIB)]);
     let index = Arc::new(MemoryIndex::new());
     let open_both = || PageStore::open(both.clone(), index.clone(), Arc::new(Metrics::new()));
@@ -354,7 +359,8 @@ fn a_drained_directory_is_empty_unlocked_and_stays_out() {
         put(&store, name, 0, length);
     }
     let held = store.get(sized(1, length), larder_core::ByteRange { start: 0, end: 1 });
-    let (here, gone) = (first.path(), second.path());
+    let here = first.path();
+    let gone = second.path();
     assert!(!files(gone).is_empty());
     store.drain_directory(gone).unwrap();
     store.drain_directory(gone).expect("draining is idempotent");
@@ -401,7 +407,8 @@ fn a_drained_directory_is_empty_unlocked_and_stays_out() {
 
 #[test]
 fn drain_waits_for_readers_and_can_be_cancelled() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let both = options(&[(first.path(), 8 * MIB), (second.path(), 8 * MIB)]);
     let index = Arc::new(MemoryIndex::new());
     let store = PageStore::open(both, index, Arc::new(Metrics::new())).unwrap();
@@ -430,7 +437,8 @@ fn drain_waits_for_readers_and_can_be_cancelled() {
 
 #[test]
 fn draining_small_files_waits_for_their_readers() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let both = options(&[(first.path(), 8 * MIB), (second.path(), 8 * MIB)]);
     let index = Arc::new(MemoryIndex::new());
     let store = PageStore::open(both.clone(), index.clone(), Arc::new(Metrics::new())).unwrap();
@@ -499,7 +507,8 @@ fn data_in_a_legacy_format_is_freed() {
 
 #[test]
 fn one_unusable_disk_of_several_does_not_stop_a_start() {
-    let (good, bad) = (tempdir().unwrap(), tempdir().unwrap());
+    let good = tempdir().unwrap();
+    let bad = tempdir().unwrap();
     // Make `format` a directory, so that reading it fails as on a broken disk.
     fs::create_dir(bad.path().join("format")).unwrap();
     let metrics = Arc::new(Metrics::new());

@@ -106,13 +106,15 @@ fn cut_power(directory: &Path, synced: &DiskSnapshot, random: &Random) {
     }
     let paths: BTreeSet<&PathBuf> = synced.keys().chain(now.keys()).collect();
     for path in paths {
-        let (old, new) = (synced.get(path), now.get(path));
+        let old = synced.get(path);
+        let new = now.get(path);
         if (old.is_none() || new.is_none()) && random.below(2) == 0 {
             // Either the file's creation was lost, or its deletion was persisted.
             continue;
         }
         let nothing = FileSnapshot::default();
-        let (old, new) = (old.unwrap_or(&nothing), new.unwrap_or(&nothing));
+        let old = old.unwrap_or(&nothing);
+        let new = new.unwrap_or(&nothing);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let file = fs::File::create(path).unwrap();
         let length = if random.below(4) == 0 { old.length } else { new.length.max(old.length) };
@@ -167,7 +169,8 @@ fn cut_power_repeatedly(cuts: u32) {
     let directory = tempdir().unwrap();
     let index = Arc::new(LossyIndex::default());
     let random = random();
-    let (mut survived, mut torn) = ([0; 2], [0; 2]);
+    let mut survived = [0; 2];
+    let mut torn = [0; 2];
     for cut in 0.. {
         if cut >= cuts && survived.iter().chain(&torn).all(|pages| *pages > 0) {
             break;

@@ -14,7 +14,8 @@ fn a_reused_slot_keeps_nothing_of_the_evicted_file() {
     let directory = tempdir().unwrap();
     let store = open(directory.path(), 4 << 20, Arc::new(MemoryIndex::new()));
     // Use two lengths in one size class, with more files of each than fit.
-    let (long, short) = (PAGE_SIZE, PAGE_SIZE - 1_000);
+    let long = PAGE_SIZE;
+    let short = PAGE_SIZE - 1_000;
     for name in 0..400 {
         put_all(&store, vec![new_page(name, 0, if name < 150 { long } else { short })]);
     }

@@ -29,7 +29,8 @@ fn renamed_pages_move_to_the_new_id_and_survive_a_restart() {
     for page in PAGES {
         put(&store, 1, page, LENGTH);
     }
-    let (admitted, used) = (store.admitted_at(content(1)), store.usage()[0].resident);
+    let admitted = store.admitted_at(content(1));
+    let used = store.usage()[0].resident;
     assert!(admitted.is_some());
     let all = ByteRange { start: 0, end: LENGTH };
     let held = store.get(sized(1, LENGTH), all);

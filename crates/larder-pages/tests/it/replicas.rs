@@ -56,7 +56,8 @@ fn ownership_can_change() {
         (100..150)
             .for_each(|name| store.set_ownership(sized(name, length), all, Ownership::Replica));
         put(&store, Ownership::Owned, length, 200..340);
-        let (own, replicas) = (count(&store, length, 0..50), count(&store, length, 100..150));
+        let own = count(&store, length, 0..50);
+        let replicas = count(&store, length, 100..150);
         assert!(own >= 45 && replicas <= own, "{length}: {own} owned, {replicas} replicas");
     }
 }

@@ -109,7 +109,8 @@ fn pinned_data_is_never_evicted() {
 
 #[test]
 fn pin_does_not_block_a_drain_or_a_capacity_reduction() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let index = Arc::new(MemoryIndex::new());
     let pinned = ClassRule { pin_bytes: u64::MAX, ..rule(A) };
     let both = [(first.path(), 100 * COST), (second.path(), 100 * COST)];
@@ -258,7 +259,8 @@ fn a_content_changes_its_class() {
     store.put(A, 0..20);
     (0..20).for_each(|name| store.pages.classify(content(name), B));
     store.pages.classify(content(7777), B);
-    let (a, b) = (store.usage(A), store.usage(B));
+    let a = store.usage(A);
+    let b = store.usage(B);
     assert_eq!((a.files, a.bytes, b.files, b.bytes), (0, 0, 20, 20 * COST));
     store.put(A, 100..300);
     assert_eq!(store.count(0..20), 20);
@@ -352,7 +354,8 @@ fn small_files_have_rules_too() {
     put_small(&store, A, 0..100);
     put_small(&store, B, 1000..1200);
     put_small(&store, ContentClass(0xc), 2000..2200);
-    let (b, c) = (store.usage(B).files, store.usage(ContentClass(0xc)).bytes / SLOT);
+    let b = store.usage(B).files;
+    let c = store.usage(ContentClass(0xc)).bytes / SLOT;
     assert!((20..=30).contains(&b) && (30..=40).contains(&c), "{b} {c}");
     assert_eq!((count_small(&store, 1000..1200), count_small(&store, 2000..2200)), (b, c));
     put_small(&store, B, 1300..1301);

@@ -66,8 +66,8 @@ fn scrub_progress(store: &PageStore) -> ScrubProgress {
 /// Waits for one complete scrub pass, from start to finish.
 fn wait_for_full_pass(store: &PageStore, metrics: &Metrics) {
     for _ in 0..2 {
-        let (bytes, last_pass) =
-            (metrics.pages_scrubbed_bytes.get(), scrub_progress(store).last_pass);
+        let bytes = metrics.pages_scrubbed_bytes.get();
+        let last_pass = scrub_progress(store).last_pass;
         eventually("a pass finishes", || {
             scrub_progress(store).last_pass > last_pass
                 && metrics.pages_scrubbed_bytes.get() > bytes
@@ -166,7 +166,8 @@ fn concurrent_changes_are_not_reported_as_corruption() {
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
         for seed in 0..3 {
-            let (store, over) = (&store, &over);
+            let store = &store;
+            let over = &over;
             scope.spawn(move || {
                 let random = Random::seeded(seed);
                 while !over.load(Ordering::Relaxed) {
@@ -227,7 +228,8 @@ fn scrub_resumes_after_a_restart() {
 
 #[test]
 fn drained_or_failed_directory_is_not_scrubbed() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let mut both = continuous(first.path());
     both.directories.extend(options(&[(second.path(), CAPACITY)]).directories);
     let (store, metrics) = open(both, &Arc::new(MemoryIndex::new()));

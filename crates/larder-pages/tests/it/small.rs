@@ -134,7 +134,8 @@ fn put_with_a_new_length_replaces_the_content() {
 
 #[test]
 fn index_memory_is_bounded() {
-    let (first, second) = (tempdir().unwrap(), tempdir().unwrap());
+    let first = tempdir().unwrap();
+    let second = tempdir().unwrap();
     let index = Arc::new(MemoryIndex::new());
     let memory = ByteSize(64 << 10);
     let options =

@@ -96,7 +96,8 @@ fn a_page_of_another_size_is_refused() {
 fn the_same_page_twice_and_for_two_lengths_is_harmless() {
     let directory = tempdir().unwrap();
     let store = open(directory.path(), 8 * MIB, Arc::new(MemoryIndex::new()));
-    let (before, length) = (4 * PAGE_SIZE, 3 * PAGE_SIZE);
+    let before = 4 * PAGE_SIZE;
+    let length = 3 * PAGE_SIZE;
     let twice = vec![new_page(1, 0, before), new_page(1, 0, before)];
     assert_eq!(put_all(&store, twice), [CACHED, CACHED]);
     assert_eq!(put(&store, 1, 0, before), CACHED);
@@ -186,7 +187,8 @@ fn segments_of_a_large_file_are_evicted_individually() {
 #[test]
 fn hot_section_survives_eviction_of_its_segment() {
     let directory = tempdir().unwrap();
-    let (capacity, length) = (24 * MIB, 16 * MIB);
+    let capacity = 24 * MIB;
+    let length = 16 * MIB;
     let index = Arc::new(MemoryIndex::new());
     let store = open(directory.path(), capacity, index.clone());
     let fill = |name| put_all(&store, (0..512).map(|page| new_page(name, page, length)).collect());

@@ -56,7 +56,9 @@ impl LaneQueues {
         let next = held / self.count().max(1) as u64;
         let is_busy = |at: u32| is_pinned(NodeId(at)) || growing.contains(&at);
         // The entries in use that were passed over. Once that is all of a part, the other one pays.
-        let (mut busy_in_main, mut busy_in_window, mut spared) = (0, 0, None);
+        let mut busy_in_main = 0;
+        let mut busy_in_window = 0;
+        let mut spared = None;
         for step in 0..STEPS_MAX {
             let Lists { window, probation, protected, .. } = self.lists;
             let candidate = if busy_in_window < window.count { window.oldest } else { NONE };
