@@ -172,7 +172,8 @@ impl Import {
         };
         let (file, content, profile) = match it {
             Credentials::KeyPair { access_key, secret_key } => {
-                let (access, secret) = (reveal(access_key), reveal(secret_key));
+                let access = reveal(access_key);
+                let secret = reveal(secret_key);
                 let content = format!(
                     "[{mount}]\naws_access_key_id = {access}\naws_secret_access_key = {secret}\n\n"
                 );
@@ -199,7 +200,8 @@ impl Import {
         match self.files.iter_mut().find(|it| it.name == name) {
             Some(file) => file.content.push_str(content),
             None => {
-                let (name, content) = (name.to_owned(), content.to_owned());
+                let name = name.to_owned();
+                let content = content.to_owned();
                 self.files.push(OutputFile { name, content, is_secret });
             }
         }

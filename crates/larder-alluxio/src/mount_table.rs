@@ -29,7 +29,8 @@ pub(crate) struct MountEntry {
 pub(crate) fn parse(input: &Input) -> Result<Vec<MountEntry>> {
     let mut entries = BTreeMap::<String, MountEntry>::new();
     for (number, line) in input.lines() {
-        let (line, location) = (plain(line), input.location(number));
+        let line = plain(line);
+        let location = input.location(number);
         let Some(entry) = entry(&line, &location) else {
             if is_fragment(&line) {
                 return Err(Error::invalid(format!(

@@ -110,7 +110,8 @@ fn unique_name(mount_point: &str, taken: &mut BTreeSet<String>) -> String {
         short if short.len() < 3 => format!("{short}-mount"),
         name => name.to_owned(),
     };
-    let (mut name, mut number) = (base.clone(), 1);
+    let mut name = base.clone();
+    let mut number = 1;
     while !taken.insert(name.clone()) {
         number += 1;
         name = format!("{base}-{number}");

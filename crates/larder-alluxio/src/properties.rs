@@ -53,7 +53,8 @@ pub(crate) fn parse(input: &Input) -> Result<Vec<Property>> {
 /// Drops comments and joins continuation lines. Each result has the number of its first line.
 fn logical_lines(input: &Input) -> Vec<(usize, String)> {
     let mut lines = Vec::new();
-    let (mut first, mut pending) = (0, String::new());
+    let mut first = 0;
+    let mut pending = String::new();
     for (number, line) in input.lines() {
         let line = line.trim_start_matches(BLANKS);
         if pending.is_empty() {
@@ -90,7 +91,8 @@ fn split(line: &str) -> (&str, &str) {
 
 /// Returns `None` for a malformed `\u`. Works in UTF-16, because two escapes may be one character.
 fn unescape(text: &str) -> Option<String> {
-    let (mut units, mut chars) = (Vec::new(), text.chars());
+    let mut units = Vec::new();
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         let c = match if c == '\\' { chars.next() } else { None } {
             Some('u') => {

@@ -96,7 +96,8 @@ fn amazon_region(endpoint: &str) -> Option<String> {
 /// Translates Alibaba OSS, Huawei OBS and Tencent COS to their S3 APIs.
 fn s3_compatible(scheme: &str, location: &str, scope: &Scope<'_>) -> Result<Option<Store>> {
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-    let (mut bucket, mut region) = (bucket.to_owned(), None);
+    let mut bucket = bucket.to_owned();
+    let mut region = None;
     let (endpoint, access_key, secret_key) = match scheme {
         "oss" => (scope.text("fs.oss.endpoint")?, "fs.oss.accessKeyId", "fs.oss.accessKeySecret"),
         "obs" => {

@@ -38,7 +38,8 @@ fn unused_arguments_live_as_long_as_the_future() {
 
 #[test]
 fn methods_are_lazy_and_dyn_compatible() {
-    let (example, mut text): (Arc<dyn Example>, _) = (Arc::new(()), String::from("ab"));
+    let example: Arc<dyn Example> = Arc::new(());
+    let mut text = String::from("ab");
     drop(example.append(&mut text, &str::len));
     example.append(&mut text, &str::len).now_or_never().unwrap();
     assert_eq!(text, "ab4");

@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn failure_keeps_the_old_content_and_leaves_no_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, occupied) = (directory.path().join("file"), directory.path().join("occupied"));
+        let path = directory.path().join("file");
+        let occupied = directory.path().join("occupied");
         fs::write(&path, "old").unwrap();
         fs::create_dir(&occupied).unwrap();
         let file = AtomicFile::new(&path, Durability::SyncFile).with_temporary(occupied.clone());

@@ -39,7 +39,8 @@ pub(crate) struct RoundTrips(AtomicU32);
 
 impl RoundTrips {
     pub(crate) fn record(&self, took: Duration) {
-        let (old, new) = (self.0.load(Ordering::Relaxed), took.as_micros() as u32);
+        let old = self.0.load(Ordering::Relaxed);
+        let new = took.as_micros() as u32;
         self.0.store(old - old / 8 + new / 8, Ordering::Relaxed);
     }
 

@@ -80,7 +80,8 @@ fn find(members: &Membership, name: &str) -> Result<RosterRecord> {
     let is_named = |id: String, address: &str| {
         address == name || (name.len() >= PREFIX_MIN && id.starts_with(name))
     };
-    let (me, records) = (&members.me, members.roster.records());
+    let me = &members.me;
+    let records = members.roster.records();
     let named = records.filter(|it| it.id != me.id && is_named(it.id.to_string(), &it.address));
     let (current, gone): (Vec<&RosterRecord>, Vec<&RosterRecord>) =
         named.partition(|it| it.is_member());

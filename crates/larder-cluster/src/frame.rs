@@ -29,7 +29,8 @@ const MARK: u32 = 1 << 30;
 /// before. `position` is the file offset of the next data to be sent.
 pub(crate) fn mark(unread: ByteRange, position: u64) -> Bytes {
     let short = |number| u32::try_from(number).expect("a part's length fits in u32");
-    let (length, offset) = (short(unread.length()) | MARK, short(unread.start - position));
+    let length = short(unread.length()) | MARK;
+    let offset = short(unread.start - position);
     [length.to_le_bytes(), offset.to_le_bytes()].concat().into()
 }
 
@@ -92,7 +93,8 @@ impl FrameDecoder {
         let mut verified = Vec::new();
         while self.length >= HEADER_BYTES {
             let mut head = self.peek(HEADER_BYTES);
-            let (length, checksum) = (head.get_u32_le(), head.get_u32_le());
+            let length = head.get_u32_le();
+            let checksum = head.get_u32_le();
             if length & (PAGES | MARK) == MARK {
                 self.take(HEADER_BYTES);
                 let start = self.position + u64::from(checksum);
@@ -150,7 +152,9 @@ impl FrameDecoder {
 
 /// Splits the bytes into pages and returns the concatenated page checksums.
 fn page_checksums(parts: &[Bytes]) -> Vec<u8> {
-    let (mut checksums, mut page, mut left) = (Vec::new(), Vec::new(), PAGE_SIZE as usize);
+    let mut checksums = Vec::new();
+    let mut page = Vec::new();
+    let mut left = PAGE_SIZE as usize;
     for mut part in parts.iter().map(|part| &part[..]) {
         while !part.is_empty() {
             let (now, behind) = part.split_at(part.len().min(left));
@@ -202,7 +206,8 @@ mod tests {
 
     #[test]
     fn mark_decodes_to_the_file_range_that_follows() {
-        let (bytes, unread) = (Bytes::from_static(b"0123456789"), ByteRange::new(113, 117));
+        let bytes = Bytes::from_static(b"0123456789");
+        let unread = ByteRange::new(113, 117);
         let frame = frames(ChecksummedChunk::of(bytes.clone()), &SendfileQueue::default()).concat();
         let sent = [&frame[..], &mark(unread, 110), &frame].concat();
         let part = PiecePart::Bytes(bytes);
@@ -221,8 +226,9 @@ mod tests {
                 let at = usize::try_from(random.below(sent.len() as u64)).expect("small");
                 sent[at] ^= 1 << random.below(8);
             }
-            let (mut frames, mut rest, mut arrived) =
-                (FrameDecoder::default(), &sent[..], Vec::new());
+            let mut frames = FrameDecoder::default();
+            let mut rest = &sent[..];
+            let mut arrived = Vec::new();
             let mut outcome = Ok(());
             while !rest.is_empty() && outcome.is_ok() {
                 let cut =

@@ -140,7 +140,8 @@ impl PeerFrontEnd {
             Err(error) => return tracing::error!(%error, "cannot serve requests from other nodes"),
         };
         let runtime = Handle::current();
-        let (own, peer_service) = (Arc::clone(&nodes), Arc::clone(&services.peer_service));
+        let own = Arc::clone(&nodes);
+        let peer_service = Arc::clone(&services.peer_service);
         let watchdog = own.watchdog.run(&peer_service, &own.settings.clock);
         let batches = BatchServer::new(Arc::clone(&services.filesystem), Arc::clone(&peer_service));
         let pieces = PieceServer {
@@ -189,11 +190,13 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
         let watcher = connections.watcher();
         // A failure here only delays small replies.
         let _ = stream.set_nodelay(true);
-        let (server, tls) = (Arc::clone(&server), tls.clone());
+        let server = Arc::clone(&server);
+        let tls = tls.clone();
         let must_encrypt = server.nodes.settings.tls;
         let service = move |sendfile: Option<SendfileQueue>| {
             service_fn(move |request| {
-                let (server, sendfile) = (Arc::clone(&server), sendfile.clone());
+                let server = Arc::clone(&server);
+                let sendfile = sendfile.clone();
                 async move { Ok::<_, Infallible>(server.handle(request, sendfile).await) }
             })
         };
@@ -242,7 +245,8 @@ impl PeerServer {
         sendfile: Option<SendfileQueue>,
     ) -> Response<Body> {
         let proof = request.headers().get(PROOF).and_then(|proof| proof.to_str().ok());
-        let (proof, path) = (proof.unwrap_or_default().to_owned(), request.uri().path().to_owned());
+        let proof = proof.unwrap_or_default().to_owned();
+        let path = request.uri().path().to_owned();
         if request.method() != Method::POST
             || !matches!(
                 path.as_str(),
@@ -341,7 +345,8 @@ impl PeerServer {
     }
 
     async fn job_files(&self, body: &[u8]) -> Result<Response<Body>> {
-        let (jobs, request) = (Arc::clone(&self.services.jobs), parse(body)?);
+        let jobs = Arc::clone(&self.services.jobs);
+        let request = parse(body)?;
         let part = TaskKind::Request
             .spawn_on(&self.runtime, async move { jobs.file_list_part(request).await });
         json_response(&part.await.map_err(Error::from_join)??)
@@ -354,7 +359,8 @@ impl PeerServer {
     }
 
     async fn view(&self, body: &[u8]) -> Result<Response<Body>> {
-        let (routes, seconds) = (Arc::clone(&self.services.delegated), parse(body)?);
+        let routes = Arc::clone(&self.services.delegated);
+        let seconds = parse(body)?;
         let view =
             TaskKind::Request.spawn_on(&self.runtime, async move { routes.view(seconds).await });
         Ok(Response::new(Either::Left(Full::from(view.await.map_err(Error::from_join)??))))
@@ -366,7 +372,8 @@ impl PeerServer {
         message: Bytes,
         reply_proof: String,
     ) -> Result<Response<Body>> {
-        let (routes, key) = (Arc::clone(&self.services.delegated), self.key.clone());
+        let routes = Arc::clone(&self.services.delegated);
+        let key = self.key.clone();
         let response = TaskKind::Request.spawn_on(&self.runtime, async move {
             let reply = if route == LOCKS {
                 routes.lock_message(message)

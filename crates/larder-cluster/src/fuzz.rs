@@ -43,7 +43,8 @@ pub fn peer(input: &[u8]) -> bool {
     if !input.starts_with(b"{") {
         return answer(input) || body(input);
     }
-    let (mut hellos, mut is_accepted) = (Vec::new(), true);
+    let mut hellos = Vec::new();
+    let mut is_accepted = true;
     for line in input.trim_ascii_end().split(|byte| *byte == b'\n') {
         if let Some(hello) = parse::<Hello>(line) {
             hellos.push(hello);
@@ -86,7 +87,8 @@ fn parse<T: Serialize + DeserializeOwned>(line: &[u8]) -> Option<T> {
 fn rosters_converge(hellos: &[Hello]) {
     let gossip = hellos.iter().filter_map(|hello| hello.roster.as_ref());
     let records: Vec<RosterRecord> = gossip.flat_map(|gossip| gossip.records.clone()).collect();
-    let (mut one, mut other) = (Roster::default(), Roster::default());
+    let mut one = Roster::default();
+    let mut other = Roster::default();
     one.merge(records.iter().cloned());
     other.merge(records.iter().rev().chain(&records).cloned());
     assert_eq!(one.digest(), other.digest());
@@ -100,12 +102,13 @@ fn me() -> Member {
 /// node appears on it twice, and the hellos it produces can be parsed.
 fn membership(hellos: Vec<Hello>) {
     let about = NodeInfo { now: UnixMillis(1_700_000_000_000), ..NodeInfo::default() };
-    let (mut members, mut now) =
-        (Membership::with_rings(me(), about, RINGS.clone()), Duration::ZERO);
+    let mut members = Membership::with_rings(me(), about, RINGS.clone());
+    let mut now = Duration::ZERO;
     for hello in hellos {
         // Use the bits of the sender's weight as fuzzer-controlled flags that select which events
         // to simulate with this hello.
-        let (address, choice) = (hello.me.address.clone(), hello.me.weight);
+        let address = hello.me.address.clone();
+        let choice = hello.me.weight;
         now += if choice & 1 == 0 { Duration::from_secs(1) } else { RING_GRACE_PERIOD };
         if choice & 2 == 0 {
             members.on_reply(hello, now);
@@ -147,7 +150,8 @@ fn body(input: &[u8]) -> bool {
 
 /// Decodes a body that arrives in chunks of `step` bytes. Returns `None` if it is rejected.
 fn receive(body: &[u8], step: usize) -> Option<Vec<u8>> {
-    let (mut frames, mut received) = (FrameDecoder::at(1 << 40), Vec::new());
+    let mut frames = FrameDecoder::at(1 << 40);
+    let mut received = Vec::new();
     for piece in body.chunks(step) {
         for part in frames.add(Bytes::copy_from_slice(piece)).ok()? {
             match part {

@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_peer_that_stays_away_is_called_less_and_less() {
-        let (mut members, address) = (node_with_peers(), node(50).me.address);
+        let mut members = node_with_peers();
+        let address = node(50).me.address;
         members.mark_away(&address);
         let mut calls = |rounds| {
             (0..rounds).filter(|_| members.next_heartbeat_targets().contains(&address)).count()

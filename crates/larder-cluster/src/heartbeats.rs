@@ -139,7 +139,8 @@ impl Cluster {
             }
         };
         self.round_trips.record(self.settings.clock.elapsed().saturating_sub(began).min(wait));
-        let (node, at) = (hello.me.id, hello.me.address.clone());
+        let node = hello.me.id;
+        let at = hello.me.address.clone();
         if self.members_mut().on_reply(hello, self.settings.clock.elapsed()) {
             tracing::info!(%node, address = at, "node is reachable");
         }

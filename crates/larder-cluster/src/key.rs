@@ -68,7 +68,8 @@ impl ClusterKey {
         let Ok(code) = hex::decode(proof) else { return false };
         // Hash both values again, because `ring` only offers constant-time comparison of HMAC tags.
         let key = hmac::Key::new(HMAC_SHA256, &self.0);
-        let (own, received) = (self.mac(purpose, text).sign(), hmac::sign(&key, &code));
+        let own = self.mac(purpose, text).sign();
+        let received = hmac::sign(&key, &code);
         hmac::verify(&key, own.as_ref(), received.as_ref()).is_ok()
     }
 
@@ -87,7 +88,8 @@ mod tests {
 
     #[test]
     fn proof_is_bound_to_key_text_and_purpose() {
-        let (key, other) = (ClusterKey(b"1".to_vec()), ClusterKey(b"2".to_vec()));
+        let key = ClusterKey(b"1".to_vec());
+        let other = ClusterKey(b"2".to_vec());
         let proof = key.sign("hello", b"text");
         assert!(key.verify("hello", b"text", &proof));
         assert!(!other.verify("hello", b"text", &proof));

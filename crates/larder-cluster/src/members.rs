@@ -183,7 +183,8 @@ impl Membership {
         self.remove_replaced_peers(&hello.me);
         let id = hello.me.id;
         let Some(peer) = self.merge_hello(hello, now) else { return false };
-        let (is_new, was_away) = (peer.answered_at.is_none(), peer.is_away);
+        let is_new = peer.answered_at.is_none();
+        let was_away = peer.is_away;
         (peer.answered_at, peer.is_away) = (Some(now), false);
         peer.detector.record_activity(now);
         self.roster.set_last_seen(id, None);
@@ -245,7 +246,8 @@ impl Membership {
     /// Marks the node at `address` as away. Returns whether the address is known, and the node's ID
     /// if it was reachable until now.
     pub(crate) fn mark_away(&mut self, address: &str) -> (bool, Option<WorkerId>) {
-        let (mut is_known, mut newly_away) = (false, None);
+        let mut is_known = false;
+        let mut newly_away = None;
         self.mark_twin_away(address);
         for (id, peer) in &mut self.peers {
             if peer.member.address == address {

@@ -149,7 +149,8 @@ impl Cluster {
                 loop {
                     let due = this.members().pending_ring_update();
                     let Some((change, members)) = due else { break };
-                    let (clock, began) = (&this.settings.clock, this.settings.clock.elapsed());
+                    let clock = &this.settings.clock;
+                    let began = this.settings.clock.elapsed();
                     let before = this.members().rings();
                     let rings = before.with_members(&members);
                     this.members_mut().set_rings(change, rings);
@@ -283,13 +284,15 @@ impl Cluster {
         let members = self.members();
         let other = members.peers.get(&node);
         let other = other.ok_or_else(|| Error::unavailable("the node has left the cluster"))?;
-        let (detector, read_bytes) = (Arc::clone(&other.detector), Arc::clone(&other.read_bytes));
+        let detector = Arc::clone(&other.detector);
+        let read_bytes = Arc::clone(&other.read_bytes);
         Ok(PeerHandle { address: other.member.address.clone(), detector, read_bytes })
     }
 
     /// Returns once the peer has stopped sending data and does not answer probes either.
     pub(crate) async fn wait_for_failure(&self, peer: &PeerHandle) {
-        let (clock, mut delay) = (&self.settings.clock, PROBE_DELAY);
+        let clock = &self.settings.clock;
+        let mut delay = PROBE_DELAY;
         loop {
             clock.sleep(delay).await;
             delay = self.stretched(PROBE_DELAY);

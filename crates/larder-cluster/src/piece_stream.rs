@@ -60,7 +60,8 @@ impl PieceStream {
         let Some(range) = plan.body() else {
             return Ok(PieceReply { plan, parts: stream::empty().boxed() });
         };
-        let (decoder, mut verified) = (FrameDecoder::at(range.start), VecDeque::new());
+        let decoder = FrameDecoder::at(range.start);
+        let mut verified = VecDeque::new();
         // A peer running an older release does not report which bytes were cache hits, so count the
         // entire range as a miss.
         if !reply.headers().contains_key(MARKS) {

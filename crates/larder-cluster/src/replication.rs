@@ -29,7 +29,8 @@ const SECRET_PURPOSE: &str = "register";
 #[async_trait]
 impl Transport for Cluster {
     fn known(&self) -> Vec<Peer> {
-        let (members, now) = (self.members(), self.settings.clock.elapsed());
+        let members = self.members();
+        let now = self.settings.clock.elapsed();
         let node = |id: WorkerId, address: &str, is_away| Peer {
             id: id.to_string(),
             address: address.to_owned(),
@@ -107,9 +108,10 @@ impl Cluster {
         route: &str,
         text: String,
     ) -> impl Future<Output = Result<String>> + use<> {
-        let (this, is_legacy) = (Arc::clone(self), route == REGISTER);
-        let (replicator, key_store) =
-            (Arc::clone(&services.replicator), Arc::clone(&services.key_store));
+        let this = Arc::clone(self);
+        let is_legacy = route == REGISTER;
+        let replicator = Arc::clone(&services.replicator);
+        let key_store = Arc::clone(&services.key_store);
         async move {
             match is_legacy {
                 true => this.seal(&key_store.handle_legacy(this.unseal(&text)?).await?),

@@ -94,7 +94,8 @@ fn key_mismatch_warning(members: &Membership, address: &str) -> Option<String> {
 fn twin_warning(members: &Membership, member: &Member, now: Duration) -> Option<String> {
     let twins = members.confirmed_twins(now).filter(|(id, _)| *id == member.id);
     let twins: Vec<&str> = twins.map(|(_, address)| address).collect();
-    let (here, there) = (&member.address, twins.join(" and "));
+    let here = &member.address;
+    let there = twins.join(" and ");
     (!twins.is_empty()).then(|| {
         format!("the nodes at {here} and {there} have the same ID; give each its own --state")
     })
@@ -116,7 +117,8 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
         differs.extend(key_mismatch_warning(members, &peer.member.address));
         return differs;
     }
-    let (mine, its) = (&members.about, &peer.about);
+    let mine = &members.about;
+    let its = &peer.about;
     if mine.version != its.version {
         let locks = if mine.shares_locks && !its.shares_locks {
             "; its file locks are not shared yet"

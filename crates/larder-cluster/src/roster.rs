@@ -251,10 +251,12 @@ mod tests {
 
     #[test]
     fn roster_stays_bounded_and_converges_under_churn() {
-        let (mut roster, mut copy) = (Roster::default(), Roster::default());
+        let mut roster = Roster::default();
+        let mut copy = Roster::default();
         let count = 2 * RECORDS_MAX as u64 + 100;
         let churn = (0..count).map(|id| {
-            let (mut one, leaves) = (Roster::default(), id % 2 == 0);
+            let mut one = Roster::default();
+            let leaves = id % 2 == 0;
             one.observe(&Member { leaves, ..member(id) }, id, UnixMillis(id.cast_signed()));
             one.sample(0).remove(0)
         });

@@ -107,8 +107,8 @@ impl Membership {
             self.twins.remove(address);
             return true;
         };
-        let (former, has_moved) =
-            (primary.member.address.clone(), primary.member.address != *address);
+        let former = primary.member.address.clone();
+        let has_moved = primary.member.address != *address;
         let has_answered = primary.answered_at.is_some_and(|at| now <= at + ANSWER_AGE_MAX);
         if has_moved && has_answered && !primary.is_away {
             self.record_twin(
@@ -160,7 +160,8 @@ impl Membership {
             };
             let addresses =
                 primary.map(|it| it.address.clone()).into_iter().chain([address.clone()]);
-            let (id, is_confirmed) = (twin.id, twin.is_confirmed());
+            let id = twin.id;
+            let is_confirmed = twin.is_confirmed();
             addresses.map(move |address| TwinGossip { id, address, is_confirmed })
         });
         gossip.collect::<BTreeSet<_>>().into_iter().collect()

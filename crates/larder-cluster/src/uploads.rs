@@ -130,7 +130,8 @@ impl Cluster {
 
     fn known_address(&self, node: WorkerId) -> Result<Option<String>> {
         let members = self.members();
-        let (peer, record) = (members.peers.get(&node), members.roster.get(node));
+        let peer = members.peers.get(&node);
+        let record = members.roster.get(node);
         match (peer, record) {
             // Use any reachable peer, even one that is leaving the cluster.
             (Some(peer), _) if !peer.is_away => Ok(Some(peer.member.address.clone())),

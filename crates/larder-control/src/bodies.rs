@@ -78,7 +78,9 @@ impl DirectoryIdentity {
     /// Fails if `path` does not exist or is inaccessible.
     pub fn from_path(path: &Path) -> io::Result<Self> {
         let metadata = path.metadata()?;
-        let (path, device, inode) = (path.to_owned(), metadata.dev(), metadata.ino());
+        let path = path.to_owned();
+        let device = metadata.dev();
+        let inode = metadata.ino();
         Ok(Self { path, device, inode })
     }
 }

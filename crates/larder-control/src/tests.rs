@@ -17,7 +17,8 @@ async fn mock_server(reply: String) -> (ControlClient, JoinHandle<String>) {
     let state = tempfile::tempdir().unwrap();
     let listener = UnixListener::bind(socket_path(state.path())).unwrap();
     let server = tokio::spawn(async move {
-        let (mut stream, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+        let mut stream = listener.accept().await.unwrap().0;
+        let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap());
         }

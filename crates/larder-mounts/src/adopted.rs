@@ -118,7 +118,8 @@ impl MountRegistry {
             }
             return None;
         }
-        let (map, members) = (self.map.snapshot(), nodes.member_addresses());
+        let map = self.map.snapshot();
+        let members = nodes.member_addresses();
         // An entry outlives the rollback of its publisher to a release that does not update it.
         let publishers = nodes.replicating_addresses();
         let published = |by: &String| {
@@ -148,7 +149,8 @@ impl MountRegistry {
     }
 
     fn publish(&self, address: &str) {
-        let (key, mounts) = (node_key(address), self.advertised());
+        let key = node_key(address);
+        let mounts = self.advertised();
         let published = self.map.snapshot().get(&key).and_then(|entry| entry.parse::<String>());
         if self.node().is_keyless || published.unwrap_or_default() == mounts {
             return;

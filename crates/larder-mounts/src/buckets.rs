@@ -76,7 +76,8 @@ type BucketRequest = (ForwardRequest, oneshot::Sender<Result<ForwardReply>>);
 impl AllBuckets {
     /// Creates the service, and makes it receive the requests to create and delete buckets.
     pub(crate) fn new(table: &Arc<MountTable>, opener: &Arc<StoreOpener>) -> Arc<Self> {
-        let (table, opener) = (Arc::clone(table), Arc::clone(opener));
+        let table = Arc::clone(table);
+        let opener = Arc::clone(opener);
         let all = Arc::new(Self { table, opener, running: Mutex::default() });
         let weak = Arc::downgrade(&all);
         let callback = move |request| Box::pin(Self::submit(weak.clone(), request)) as _;
@@ -89,7 +90,8 @@ impl AllBuckets {
     pub(crate) async fn follow(&self, mount: &Mount, first: FirstListing) -> Result<()> {
         self.stop().await;
         let (sender, changes) = mpsc::channel(1);
-        let (table, opener) = (Arc::clone(&self.table), Arc::clone(&self.opener));
+        let table = Arc::clone(&self.table);
+        let opener = Arc::clone(&self.opener);
         let mut buckets =
             BucketMounts { mount: mount.clone(), table, opener, changes, mounted: None };
         let state = &self.opener.node.state;
@@ -238,7 +240,8 @@ impl BucketMounts {
         if self.mounted.as_ref().is_some_and(|mounted| mounted.keys().eq(listed.keys())) {
             return;
         }
-        let (mut before, mut mounted) = (self.mounted.take().unwrap_or_default(), Stores::new());
+        let mut before = self.mounted.take().unwrap_or_default();
+        let mut mounted = Stores::new();
         for (name, bucket) in &listed {
             match before.remove(name).map_or_else(|| self.open_listed(name, bucket), Ok) {
                 Ok(store) => drop(mounted.insert(name.clone(), store)),

@@ -123,7 +123,8 @@ impl MountRegistry {
         }
         let failed =
             answers.into_iter().filter_map(|(node, it)| Some(format!("{node}: {}", it.error?.1)));
-        let (failed, unconfirmed): (Vec<_>, _) = (failed.collect(), confirmation.unconfirmed());
+        let failed: Vec<_> = failed.collect();
+        let unconfirmed = confirmation.unconfirmed();
         if let Some(nodes) = self.nodes.get().filter(|_| failed.is_empty()) {
             let record = self.mounts_of(&name).pop().filter(|it| it.is_shared && name != "*");
             nodes.wait_for_mount_reports(&name, record.map(|it| it.location_id())).await;
@@ -231,7 +232,8 @@ impl MountRegistry {
             return Ok(());
         };
         let values = after.filter(|it| it.is_shared()).map(OpenedDefinition::advertised);
-        let (by, name) = (nodes.address().to_owned(), name.to_owned());
+        let by = nodes.address().to_owned();
+        let name = name.to_owned();
         let answers = self.ask_peers(&PeerQuestion::Publish { by, name, values }).await;
         answers.into_iter().try_for_each(|(node, answer)| match answer.error {
             Some((kind, why)) => Err(Error::new(kind, format!("node {node}: {why}"))),
@@ -315,7 +317,8 @@ impl MountRegistry {
 
     /// Returns the definitions in effect, those that cannot be applied, and the buckets of `*`.
     pub fn list(&self) -> Vec<MountListing> {
-        let (buckets, commands) = (self.mounts_of("*"), saved::commands(&self.map.snapshot()));
+        let buckets = self.mounts_of("*");
+        let commands = saved::commands(&self.map.snapshot());
         let state = self.state.lock();
         let mut all = BTreeMap::new();
         for bucket in buckets {

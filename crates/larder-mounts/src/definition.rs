@@ -158,7 +158,8 @@ impl StoreOpener {
     }
 
     fn open_in(&self, definition: &Definition, seams: &StoreContext) -> Result<OpenedDefinition> {
-        let (mount, definition) = (&definition.mount, definition.clone());
+        let mount = &definition.mount;
+        let definition = definition.clone();
         mount.check_selector()?;
         let MountSelector::One(name) = &mount.name else {
             return Ok(OpenedDefinition { definition, store: None });

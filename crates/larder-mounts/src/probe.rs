@@ -48,7 +48,8 @@ pub async fn probe(stores: &[OpenedMount]) -> Vec<(MountName, ProbeResult)> {
 
 /// Lists the buckets of the mount `*` once.
 pub async fn probe_buckets(mount: &Mount) -> ProbeResult {
-    let (settings, environment) = (s3_config(mount), Environment::from_process());
+    let settings = s3_config(mount);
+    let environment = Environment::from_process();
     match timeout(TEST_TIMEOUT, list_buckets(&settings, &environment, Clock::system())).await {
         Ok(Ok(_)) => ProbeResult::Reachable,
         Ok(Err(error)) if error.is_transient() => ProbeResult::Unavailable(error),

@@ -229,7 +229,9 @@ impl MountRegistry {
         let mut wanted = self.state.lock().wanted(&self.map);
         let mut active = self.state.lock().active.clone();
         let names: BTreeSet<String> = wanted.keys().chain(active.keys()).cloned().collect();
-        let (mut problems, mut changes, mut changed) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut problems = BTreeMap::new();
+        let mut changes = Vec::new();
+        let mut changed = Vec::new();
         for name in names {
             let (after, problem) = self.next(&name, active.get(&name), wanted.remove(&name));
             problems.extend(problem.map(|error| (name.clone(), error.to_string())));
@@ -319,7 +321,8 @@ impl MountRegistry {
 
     /// Returns the mount called `name`, or the buckets if that is `*`.
     pub(crate) fn mounts_of(&self, name: &str) -> Vec<MountRecord> {
-        let (mounts, state) = (self.filesystem().mounts(), self.state.lock());
+        let mounts = self.filesystem().mounts();
+        let state = self.state.lock();
         let is_meant = |it: &&MountRecord| match name {
             "*" => it.snapshot_name().is_none() && !state.active.contains_key(it.name.as_str()),
             name => it.name.as_str() == name,
@@ -352,7 +355,8 @@ impl MountRegistry {
         else {
             return;
         };
-        let (opened, mount) = (opened.clone(), store.record.name.clone());
+        let opened = opened.clone();
+        let mount = store.record.name.clone();
         let worker = Arc::downgrade(&self.table.worker);
         TaskKind::Probe.spawn(async move {
             if let ProbeResult::Unavailable(why) | ProbeResult::Rejected(why) = opened.probe().await

@@ -25,11 +25,12 @@ impl MountRegistry {
     /// was.
     pub async fn reload(&self, new: Vec<Definition>) -> MountChanges {
         let _changing = self.changing.lock().await;
-        let (mut configured, new) =
-            (self.state.lock().configured.clone(), Definition::by_name(new));
+        let mut configured = self.state.lock().configured.clone();
+        let new = Definition::by_name(new);
         let names: BTreeSet<String> = configured.keys().chain(new.keys()).cloned().collect();
         let tests = names.iter().map(|it| self.test_edit(it, configured.get(it), new.get(it)));
-        let (outcomes, mut refused) = (join_all(tests).await, Vec::new());
+        let outcomes = join_all(tests).await;
+        let mut refused = Vec::new();
         for (name, outcome) in names.into_iter().zip(outcomes) {
             match (outcome, new.get(&name)) {
                 (Ok(()), Some(definition)) => drop(configured.insert(name, definition.clone())),

@@ -127,7 +127,8 @@ pub fn open_stores(
 /// Returns the mount's prices, or `None` if none is set. Otherwise unset prices count as zero.
 fn prices(mount: &Mount) -> Option<Prices> {
     let requests = mount.price_per_million_requests;
-    let (lists, gib) = (mount.price_per_million_lists.or(requests), mount.price_per_gib);
+    let lists = mount.price_per_million_lists.or(requests);
+    let gib = mount.price_per_gib;
     (lists.is_some() || gib.is_some()).then(|| Prices {
         per_million_requests: requests.map_or(0.0, |price| price.0),
         per_million_lists: lists.map_or(0.0, |price| price.0),
@@ -158,10 +159,12 @@ pub(crate) fn open_store(
     seams: &StoreContext,
 ) -> Result<OpenedMount> {
     let wrong = |error: Error| error.context(format!("mount {name}"));
-    let (mut store, environment) = (store_config(mount, via), &Environment::from_process());
+    let mut store = store_config(mount, via);
+    let environment = &Environment::from_process();
     let StoreDescription { kind, endpoint, is_immutable } =
         describe(&store, environment).map_err(wrong)?;
-    let (at_s3, region) = (is_s3(&store.uri), store.s3.completed_from(environment).region);
+    let at_s3 = is_s3(&store.uri);
+    let region = store.s3.completed_from(environment).region;
     let freshness =
         mount.freshness.map(|rule| rule.0).or(is_immutable.then_some(Freshness::Immutable));
     store.fresh_for = match freshness.unwrap_or_default() {

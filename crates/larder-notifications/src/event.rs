@@ -50,7 +50,8 @@ fn from_event_bridge(detail: &Value) -> Result<Vec<Event>> {
 }
 
 fn event(json: &Value) -> Option<Event> {
-    let (bucket, key) = (json["bucket"]["name"].as_str()?, json["object"]["key"].as_str()?);
+    let bucket = json["bucket"]["name"].as_str()?;
+    let key = json["object"]["key"].as_str()?;
     let decode = |text: &str| percent_decode_str(text).decode_utf8().ok().map(String::from);
     let keys = [Some(key.to_owned()), decode(key), decode(&key.replace('+', " "))];
     Some(Event { bucket: bucket.to_owned(), keys: keys.into_iter().flatten().collect() })

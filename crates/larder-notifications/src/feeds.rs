@@ -83,7 +83,8 @@ impl Feeds {
     async fn poll(&self, feed: &Feed, queue: &SqsQueue) {
         let clock = self.filesystem.clock();
         // With no receivers, a poll does not wait, so that the queue's state is known at once.
-        let (mut failures, mut receivers) = (0, 0);
+        let mut failures = 0;
+        let mut receivers = 0;
         loop {
             let started = clock.elapsed();
             let consume = |at: usize| async move {
@@ -129,7 +130,8 @@ impl Feeds {
         if messages.is_empty() {
             return Ok(0);
         }
-        let (mut events, mut problem) = (Vec::new(), None);
+        let mut events = Vec::new();
+        let mut problem = None;
         for message in &messages {
             match event::parse(message.body.as_bytes()) {
                 Ok(found) => events.extend(found),

@@ -45,7 +45,8 @@ impl DepartedHistory {
 
     /// Returns the last `seconds` of all nodes but those that are `present` again.
     pub(crate) fn query(&self, now: i64, seconds: i64, present: &[&str]) -> HistoryRange {
-        let (mut history, entries) = (History::default(), self.map.snapshot());
+        let mut history = History::default();
+        let entries = self.map.snapshot();
         history.extend(entries.iter().filter_map(|(key, entry)| {
             Some((parse(key).filter(|it| !present.contains(&it.0))?.1, entry.parse()?))
         }));

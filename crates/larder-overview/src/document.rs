@@ -151,7 +151,8 @@ impl Overview {
         jobs: Vec<JobReport>,
         viewer: &Viewer,
     ) -> Self {
-        let (now, is_owner) = (filesystem.clock().now(), viewer.is_owner());
+        let now = filesystem.clock().now();
+        let is_owner = viewer.is_owner();
         let views = || nodes.iter().filter_map(|it| it.1.as_ref());
         let selected = nodes.iter().filter(|it| only.as_ref().is_none_or(|id| *id == it.0.id));
         let selected: Vec<_> = selected.filter_map(|it| it.1.as_ref()).chain([&departed]).collect();

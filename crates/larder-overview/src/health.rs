@@ -225,7 +225,9 @@ fn disks(report: &mut Report<'_>, status: &StatusDocument) {
 }
 
 fn disk(report: &mut Report<'_>, number: usize, disk: &DiskReport) {
-    let (directory, state, node) = (&disk.directory, disk.state.as_str(), report.node);
+    let directory = &disk.directory;
+    let state = disk.state.as_str();
+    let node = report.node;
     let mut add = |verdict, what: &str, detail: String| {
         let summary = |name: &dyn std::fmt::Display| format!("Disk {name} of {node} {what}");
         report.add_as(verdict, summary(&number), detail).private_summary = Some(summary(directory));
@@ -288,7 +290,8 @@ fn nodes(report: &mut Report<'_>, status: &StatusDocument) {
 fn requests(report: &mut Report<'_>, status: &StatusDocument) {
     let mut waiting = status.waiting_requests.oldest.iter();
     let Some(oldest) = waiting.find(|it| it.is_slow && it.waiting_on != "client") else { return };
-    let (seconds, phase) = (oldest.elapsed_ms.div_ceil(1_000), &oldest.waiting_on);
+    let seconds = oldest.elapsed_ms.div_ceil(1_000);
+    let phase = &oldest.waiting_on;
     let detail = format!("requests are slow; the oldest has waited {seconds} s, now on {phase}");
     report.add(Warn, detail).command = "larder status".to_owned();
 }
@@ -313,7 +316,8 @@ fn jobs(report: &mut Report<'_>, status: &StatusDocument) {
 
 fn job(report: &mut Report<'_>, JobFailure { id, is_scheduled, what, why, since }: &JobFailure) {
     let kind = if *is_scheduled { "Scheduled job" } else { "Job" };
-    let (node, lower) = (report.node, kind.to_lowercase());
+    let node = report.node;
+    let lower = kind.to_lowercase();
     let Some(id) = id else {
         let summary = format!("A schedule on {node} can't start its job");
         let detail = format!("{lower} has failed to start: {why} ({what})");

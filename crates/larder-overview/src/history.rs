@@ -201,7 +201,8 @@ impl History {
 
     pub(crate) fn query(&self, now: i64, seconds: i64) -> HistoryRange {
         let (from, step) = steps(now, seconds);
-        let (length, mut past) = (step.min(HOUR), HistoryRange::default());
+        let length = step.min(HOUR);
+        let mut past = HistoryRange::default();
         for ((_, start), period) in self.periods.range((length, from)..=(length, now)) {
             past.sum.add(period);
             past.steps.entry(floor(*start, step)).or_default().add(period.total());
@@ -227,7 +228,8 @@ impl History {
         let mut changes: Vec<_> = old.map(|(key, _)| (key, None)).collect();
         self.open.retain(|&(length, start)| {
             let Some(period) = self.periods.get_mut(&(length, start)) else { return false };
-            let (mut short, is_open) = (period.clone(), now < start + length);
+            let mut short = period.clone();
+            let is_open = now < start + length;
             short.top.trim(ROWS_CLOSED);
             if !is_open {
                 period.clone_from(&short);
@@ -264,8 +266,8 @@ mod tests {
 
     #[test]
     fn history_is_bounded_in_size_and_age() {
-        let (directory, mut history) =
-            (tempfile::tempdir().expect("a directory"), History::default());
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut history = History::default();
         let rows = [GroupBy::Prefix, GroupBy::Key, GroupBy::Client, GroupBy::Reader]
             .into_iter()
             .flat_map(|by| {
@@ -296,7 +298,8 @@ mod tests {
 
     #[test]
     fn activity_is_bounded_and_covers_every_period() {
-        let (mut history, now) = (History::default(), 32 * DAY);
+        let mut history = History::default();
+        let now = 32 * DAY;
         for (span, length) in [(0..now - 2 * HOUR, FIVE_MINUTES), (now - 2 * HOUR..now, TICK)] {
             let millis = length.unsigned_abs() * 1_000;
             let activity = NodeActivity { millis, ..NodeActivity::default() };

@@ -128,7 +128,8 @@ impl StatsRecorder {
     /// Gives this node's totals to its peers, because it leaves.
     pub async fn hand_over(&self) -> Result<()> {
         let Some(departed) = self.departed.get() else { return Ok(()) };
-        let (id, totals) = (self.sample().await?.id, self.state.lock().await.history.totals());
+        let id = self.sample().await?.id;
+        let totals = self.state.lock().await.history.totals();
         self.filesystem.clock().within(WAIT_MAX, departed.add(&id, totals)).await
     }
 
@@ -142,7 +143,8 @@ impl StatsRecorder {
 
     /// Records and saves the history until `shutdown` resolves.
     pub async fn run(self: Arc<Self>, shutdown: impl Future<Output = ()>) {
-        let (directory, mut is_read) = (self.directory.clone(), false);
+        let directory = self.directory.clone();
+        let mut is_read = false;
         let keep = async {
             let guard = self.save_lock.lock().await;
             let former = spawn_blocking(move || History::read(&directory)).await;
@@ -185,8 +187,8 @@ impl StatsRecorder {
     async fn save(&self) -> Result<()> {
         let _guard = self.save_lock.lock().await;
         self.sample().await?;
-        let (changes, directory) =
-            (self.state.lock().await.history.changes(self.now()), self.directory.clone());
+        let changes = self.state.lock().await.history.changes(self.now());
+        let directory = self.directory.clone();
         let written = unblock(move || changes.write(&directory)).await?;
         written.map_err(|error| {
             Error::unavailable("cannot write the statistics history to disk").with_source(error)
@@ -208,7 +210,8 @@ impl StatsRecorder {
     /// Adds the activity since the last sample to the history.
     async fn sample(&self) -> Result<WorkerReport> {
         let Recording { history, mounts: last, meter } = &mut *self.state.lock().await;
-        let (report, mut period) = (self.filesystem.report().await?, Period::default());
+        let report = self.filesystem.report().await?;
+        let mut period = Period::default();
         for mount in &report.mounts {
             let labels = MountLabels { mount: mount.record.name.to_string() };
             let throttled =
@@ -247,9 +250,11 @@ impl StatsRecorder {
     /// Returns this node's current state and its statistics for the last `seconds` seconds.
     pub async fn view(&self, seconds: u32) -> Result<NodeView> {
         let report = self.sample().await?;
-        let (state, now) = (Arc::clone(&self.state).lock_owned().await, self.now());
+        let state = Arc::clone(&self.state).lock_owned().await;
+        let now = self.now();
         let query = move || {
-            let (history, seconds) = (&state.history, seconds.into());
+            let history = &state.history;
+            let seconds = seconds.into();
             (history.query(now, seconds), Some(history.query_activity(now, seconds)))
         };
         let (past, activity) = unblock(query).await?;
@@ -260,7 +265,9 @@ impl StatsRecorder {
                 self.filesystem.metrics().store_waiting.get(&labels).map_or(0, |it| it.get());
             (labels.mount, (mount.last_error, held))
         });
-        let (stores, disks, stuck_files) = (stores.collect(), report.disks, Some(0));
+        let stores = stores.collect();
+        let disks = report.disks;
+        let stuck_files = Some(0);
         let view = NodeView {
             rules: report.rules,
             past,
@@ -319,7 +326,8 @@ impl StatsRecorder {
             };
             (node, view)
         });
-        let (nodes, seconds) = (join_all(queries).await, i64::from(seconds));
+        let nodes = join_all(queries).await;
+        let seconds = i64::from(seconds);
         let present: Vec<_> =
             nodes.iter().filter(|it| it.1.is_some()).map(|it| &*it.0.id).collect();
         let departed = self.departed.get().filter(|_| only.is_none());

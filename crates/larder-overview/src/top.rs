@@ -81,7 +81,8 @@ impl TopTables {
     pub(crate) fn trim(&mut self, limit: usize) {
         let measures: [fn(&UsageCounts) -> u64; 4] =
             [|it| it.missed_bytes, |it| it.misses, |it| it.reads, |it| it.refusals];
-        let (mut all, mut kept): (Vec<_>, _) = (self.0.iter().collect(), BTreeMap::new());
+        let mut all: Vec<_> = self.0.iter().collect();
+        let mut kept = BTreeMap::new();
         for kind in all.chunk_by_mut(|one, other| one.0.0 == other.0.0) {
             for measure in measures {
                 kind.sort_by_key(|it| Reverse(measure(it.1)));

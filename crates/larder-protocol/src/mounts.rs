@@ -170,7 +170,8 @@ impl MountRecord {
     /// exposes nothing at or below `key`.
     pub fn alias(&self, key: &Key, other: &Self) -> Option<Key> {
         let directory = |uri: &str| format!("{}/", uri.strip_suffix('/').unwrap_or(uri));
-        let (location, root) = (directory(&self.uri) + key.as_str(), directory(&other.uri));
+        let location = directory(&self.uri) + key.as_str();
+        let root = directory(&other.uri);
         let is_within = root.starts_with(&directory(&location));
         let key = location.strip_prefix(&root).or(is_within.then_some(""))?;
         Key::new(key).ok().filter(|_| self.endpoint == other.endpoint)

@@ -92,7 +92,8 @@ pub(crate) async fn answer(replica: &dyn Replica, request: Request) -> Result<An
 
 /// Takes as many items as fit in one message, and at least one if there are any.
 pub fn next_batch<T: Serialize>(items: &mut Peekable<impl Iterator<Item = T>>) -> Vec<T> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while let Some(item) = items.peek() {
         bytes += serde_json::to_vec(item).map_or(0, |json| json.len());
         if bytes > BATCH_BYTES && !batch.is_empty() {

@@ -46,7 +46,8 @@ pub struct Replicator {
 impl Replicator {
     /// Creates a replicator without replicas or peers. `random` chooses the peers.
     pub fn new(clock: Clock, random: Random) -> Arc<Self> {
-        let (replicas, registered) = (Mutex::default(), Notify::new());
+        let replicas = Mutex::default();
+        let registered = Notify::new();
         Arc::new(Self { clock, random, replicas, registered, transport: OnceLock::new() })
     }
 
@@ -184,7 +185,8 @@ impl Replicator {
     /// Runs anti-entropy for every replica, until the future is dropped.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (mut started, mut loops) = (Vec::new(), FuturesUnordered::new());
+            let mut started = Vec::new();
+            let mut loops = FuturesUnordered::new();
             loop {
                 let names: Vec<&str> = self.replicas.lock().keys().copied().collect();
                 for name in names {

@@ -41,7 +41,8 @@ impl Session<'_> {
     pub(crate) async fn sync(&self, last: Option<Settled>) -> Result<Option<Settled>> {
         let own = self.replica.digest();
         let last = last.filter(|it| it.own == own);
-        let (mut theirs, mut first_digest) = (Fingerprints::new(), None);
+        let mut theirs = Fingerprints::new();
+        let mut first_digest = None;
         loop {
             let after = theirs.keys().next_back().cloned();
             let request =
@@ -74,7 +75,8 @@ impl Session<'_> {
 
     /// Merges the peer's state of `keys`.
     pub(crate) async fn pull(&self, keys: &[String]) -> Result<()> {
-        let (mut at, mut skip) = (0, 0);
+        let mut at = 0;
+        let mut skip = 0;
         while at < keys.len() {
             let batch = next_batch(&mut keys[at..].iter().cloned().peekable());
             let count = batch.len();
@@ -110,7 +112,8 @@ impl Session<'_> {
             Delivery::Commit(None) => (true, None, COMMIT_TIMEOUT),
             Delivery::Commit(receipt) => (true, receipt, RECEIPT_TIMEOUT),
         };
-        let (mut rest, mut result) = (records.iter().peekable(), Value::Null);
+        let mut rest = records.iter().peekable();
+        let mut result = Value::Null;
         while rest.peek().is_some() {
             let batch = next_batch(&mut rest);
             let records = || batch.iter().copied().cloned().collect::<Vec<_>>();

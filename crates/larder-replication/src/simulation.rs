@@ -217,7 +217,8 @@ impl Transport for Network {
 
 impl Simulation {
     fn new(seed: u64) -> Self {
-        let (random, clock) = (Random::seeded(seed), Clock::manual(UnixMillis(0)));
+        let random = Random::seeded(seed);
+        let clock = Clock::manual(UnixMillis(0));
         let shared = Arc::new(Shared { world: Mutex::default(), random, clock });
         let mut this =
             Self { seed, shared, tasks: Default::default(), backups: Default::default() };
@@ -231,7 +232,8 @@ impl Simulation {
         let replicator =
             Replicator::new(shared.clock.clone(), Random::seeded(shared.random.next()));
         replicator.set_transport(Arc::new(Network { node, shared: Arc::clone(&shared) }));
-        let (map, ignored) = (Mutex::new(shared.world().disks[node].clone()), usize::MAX.into());
+        let map = Mutex::new(shared.world().disks[node].clone());
+        let ignored = usize::MAX.into();
         let replica = Arc::new(MemoryReplica { node, map, shared, ignored });
         replicator.register(&replica);
         self.shared.world().running[node] = Some((Arc::clone(&replicator), replica));
@@ -255,9 +257,11 @@ impl Simulation {
 
     /// Makes an edit on a node whose clock is wrong by up to a day, and records who confirms it.
     fn edit(&mut self, node: usize, key: &'static str) {
-        let (shared, mut world) = (Arc::clone(&self.shared), self.shared.world());
+        let shared = Arc::clone(&self.shared);
+        let mut world = self.shared.world();
         let Some((replicator, replica)) = world.running[node].clone() else { return };
-        let (id, previous) = (world.events.len(), replica.map().get(key).cloned());
+        let id = world.events.len();
+        let previous = replica.map().get(key).cloned();
         let live = previous.as_ref().filter(|it| it.value.is_some());
         let edit = match shared.random.below(4) {
             0 if live.is_some() => Edit::Remove,

@@ -172,7 +172,8 @@ impl VersionedMap {
 /// Decodes the records that a [`VersionedMap`] exported. A record that is not an [`Entry`] is
 /// skipped and reported in the result, so that it does not hold up the others.
 pub fn decode_entries(records: Vec<Record>) -> (Vec<(String, Arc<Entry>)>, Result<()>) {
-    let (mut entries, mut result) = (Vec::new(), Ok(()));
+    let mut entries = Vec::new();
+    let mut result = Ok(());
     for (key, value) in records {
         match serde_json::from_value(value) {
             Ok(entry) => entries.push((key, entry)),
@@ -196,7 +197,8 @@ mod tests {
     }
 
     fn winner(one: &VersionedMap, other: &VersionedMap) -> Option<Value> {
-        let (mut left, mut right) = (one.clone(), other.clone());
+        let mut left = one.clone();
+        let mut right = other.clone();
         left.merge("k", Arc::clone(other.get("k").unwrap()));
         right.merge("k", Arc::clone(one.get("k").unwrap()));
         assert_eq!(left, right);
@@ -224,7 +226,8 @@ mod tests {
         let full =
             json!({"born": 1, "changed": 1, "id": u64::MAX, "key": {"a": 1, "b": 2}, "c": 3});
         let stripped = json!({"born": 1, "changed": 1, "id": u64::MAX, "key": {"a": 1}});
-        let (mut map, mut digests) = (VersionedMap::default(), Vec::new());
+        let mut map = VersionedMap::default();
+        let mut digests = Vec::new();
         for copy in [&stripped, &full, &stripped] {
             map.merge("k", serde_json::from_value(copy.clone()).unwrap());
             digests.push(map.digest());
@@ -243,7 +246,8 @@ mod tests {
 
     #[test]
     fn limits_refuse_new_keys_but_never_a_removal() {
-        let (mut map, now) = (VersionedMap::default(), UnixMillis(1));
+        let mut map = VersionedMap::default();
+        let now = UnixMillis(1);
         let large = Edit::Put(json!("x".repeat(VALUE_BYTES_MAX)));
         assert!(map.prepare("k", large, now, 1).is_err());
         let entry = Arc::new(map.prepare("k", Edit::Put(json!(1)), now, 1).unwrap());

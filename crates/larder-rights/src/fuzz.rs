@@ -70,7 +70,8 @@ pub fn policy(input: &[u8]) -> bool {
 }
 
 fn evaluate(policy: &Policy, action: &str, scope: Scope<'_>) -> PolicyDecision {
-    let (address, transport) = (Some([10, 0, 0, 1].into()), Transport::Tls);
+    let address = Some([10, 0, 0, 1].into());
+    let transport = Transport::Tls;
     let context = RequestContext { address, transport, ..RequestContext::default() };
     policy.authorize(
         &AccessRequest { action, mount: MOUNT, scope },
@@ -134,10 +135,11 @@ pub fn session(input: &[u8]) -> bool {
         assert_eq!(opens, input == GENUINE);
         return opens;
     };
-    let (rotated, parent) = (parent(access_key, "rotated"), parent(access_key, "secret"));
+    let rotated = parent(access_key, "rotated");
+    let parent = parent(access_key, "secret");
     let (credentials, token) = session.issue(&parent).expect("random bytes");
-    let (id, (sibling, _)) =
-        (&*credentials.access_key_id, session.issue(&parent).expect("random bytes"));
+    let id = &*credentials.access_key_id;
+    let (sibling, _) = session.issue(&parent).expect("random bytes");
     assert_eq!(session::parent_of(id), Some(access_key));
     assert_eq!(Session::open(&parent, id, &token), Some(session));
     assert_eq!(

@@ -111,7 +111,9 @@ impl Issuer {
         role: Option<&str>,
     ) -> Result<(String, BTreeSet<String>)> {
         let claimed: JwtClaims = insecure_decode_claims(token).map_err(invalid_token)?;
-        let (mut keys, mut is_verified, mut rejection) = (BTreeSet::new(), false, None);
+        let mut keys = BTreeSet::new();
+        let mut is_verified = false;
+        let mut rejection = None;
         for issuer in all.iter().filter(|it| it.settings.url == claimed.iss) {
             match issuer.verify(token).await {
                 Ok(JwtClaims { sub, .. }) => {

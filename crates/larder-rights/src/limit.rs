@@ -50,8 +50,8 @@ mod tests {
 
     #[test]
     fn allows_a_one_second_burst_and_does_not_charge_rejections() {
-        let (limiter, second) =
-            (RateLimiter::new(NonZeroU64::new(2).unwrap()), Duration::from_secs(1));
+        let limiter = RateLimiter::new(NonZeroU64::new(2).unwrap());
+        let second = Duration::from_secs(1);
         let waits = [0, 0, 0, 0, 0, 1, 9]
             .map(|now| limiter.reserve(1, now * second, second).map(|it| it.as_millis()));
         assert_eq!(waits, [Some(0), Some(0), Some(500), Some(1_000), None, Some(500), Some(0)]);

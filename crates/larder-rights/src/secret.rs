@@ -44,7 +44,8 @@ fn key(secret: &[u8], salt: &[u8; 24]) -> (LessSafeKey, Nonce) {
 
 /// Encrypts and authenticates `value`.
 pub fn seal(secret: &[u8], value: &impl Serialize) -> Result<String> {
-    let (salt, mut bytes) = (random()?, serde_json::to_vec(value).expect("plain values"));
+    let salt = random()?;
+    let mut bytes = serde_json::to_vec(value).expect("plain values");
     let (key, nonce) = key(secret, &salt);
     key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes).expect("less than 256 GiB");
     Ok(BASE64.encode([&salt[..], &bytes].concat()))

@@ -95,7 +95,8 @@ impl<'a, H: Fn(&str) -> Option<&'a str>> Request<'a, H> {
             |it: &&str| seconds(it).is_some_and(|it| it.abs_diff(now.0 / 1000) <= SKEW_MAX);
         let instant = self.canonical_header("x-amz-date").filter(is_current);
         let instant = instant.ok_or(Rejection::Expired)?;
-        let (credential, signed_headers) = (credential.into(), signed_headers.into());
+        let credential = credential.into();
+        let signed_headers = signed_headers.into();
         let unparsed = RawSignature { credential, signed_headers, instant, signature };
         self.signature(unparsed, payload).ok_or(Rejection::Malformed)
     }
@@ -132,7 +133,8 @@ impl<'a, H: Fn(&str) -> Option<&'a str>> Request<'a, H> {
         let RawSignature { credential, signed_headers, instant, signature } = unparsed;
         let (_, scope) = credential.split_once('/')?;
         let mut words = scope.split('/');
-        let (date, region) = (words.next()?, words.next()?);
+        let date = words.next()?;
+        let region = words.next()?;
         let rest = (words.next()?, words.next()?, words.next());
         if rest != (self.service, "aws4_request", None)
             || instant.get(..8) != Some(date)
@@ -155,7 +157,8 @@ impl<'a, H: Fn(&str) -> Option<&'a str>> Request<'a, H> {
         text.push('\n');
         push_query(&mut text, self.query)?;
         text.push('\n');
-        let (mut last, mut has_host) = ("", false);
+        let mut last = "";
+        let mut has_host = false;
         for name in signed_headers.split(';') {
             let is_legal = |c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
             // Reject a signed `authorization` header, because s3s leaves it out of the canonical
@@ -422,8 +425,8 @@ mod tests {
             let signature = request.header_signature(&payload_hash(b""), now)?;
             Ok(signature.is_signed_by(&signature.signing_key(secret)))
         };
-        let (query, secret) =
-            ("Param2=value2&Param1=%76alue1", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY");
+        let query = "Param2=value2&Param1=%76alue1";
+        let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
         assert_eq!(verify("service", query, 0, secret), Ok(true));
         assert_eq!(verify("service", query, 0, "another"), Ok(false));
         assert_eq!(verify("service", "Param1=value1", 0, secret), Ok(false));

@@ -119,7 +119,8 @@ impl Variables<'_> {
         }
         let url = endpoint.parse::<Uri>().ok().and_then(|url| {
             let scheme = url.scheme_str().filter(|it| matches!(*it, "http" | "https"))?;
-            let (authority, host) = (url.authority()?, url.host().filter(|it| !it.is_empty())?);
+            let authority = url.authority()?;
+            let host = url.host().filter(|it| !it.is_empty())?;
             // This rejects a user name, and a port that is not a number.
             let port = url.port().map(|port| format!(":{}", port.as_str())).unwrap_or_default();
             (authority.as_str() == format!("{host}{port}")).then_some(())?;
@@ -141,7 +142,8 @@ impl Variables<'_> {
     }
 
     fn headers(&mut self) -> HeaderMap {
-        let (variable, mut headers) = (self.otlp("HEADERS"), HeaderMap::new());
+        let variable = self.otlp("HEADERS");
+        let mut headers = HeaderMap::new();
         for (name, value) in self.pairs(&variable) {
             match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
                 (Ok(name), Ok(mut value)) => {
@@ -235,7 +237,8 @@ impl Variables<'_> {
     /// Parses `key=value,key=value`, in which both may be percent-encoded.
     fn pairs(&mut self, name: &str) -> Vec<(String, String)> {
         let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
-        let (list, mut pairs) = (self.get(name).unwrap_or_default(), Vec::new());
+        let list = self.get(name).unwrap_or_default();
+        let mut pairs = Vec::new();
         for entry in list.split(',').filter(|entry| !entry.trim().is_empty()) {
             match entry.split_once('=').filter(|(key, _)| !key.trim().is_empty()) {
                 Some((key, value)) => pairs.push((decode(key), decode(value))),

@@ -79,7 +79,8 @@ impl ExportTask {
         clock: &Clock,
     ) -> Result<Self> {
         let TraceSettings { collector, sampler, resource, delay, queue_max, batch_max } = settings;
-        let (collector, state) = (Collector::new(collector)?, Arc::<ExportState>::default());
+        let collector = Collector::new(collector)?;
+        let state = Arc::<ExportState>::default();
         tracing::info!(target: LOG, collector = collector.address(), "exporting traces");
         let (queue, mut queued) = mpsc::channel(queue_max);
         tracker.set_tracer(QueueTracer { sampler, queue, state: Arc::clone(&state) });
@@ -135,7 +136,8 @@ impl Exporter {
         let mut batch = Vec::new();
         let mut deadline = Box::pin(self.clock.sleep(delay));
         while batch.len() < batch_max {
-            let (room, has_started) = (batch_max - batch.len(), !batch.is_empty());
+            let room = batch_max - batch.len();
+            let has_started = !batch.is_empty();
             tokio::select! {
                 biased;
                 1.. = queued.recv_many(&mut batch, room) => {}

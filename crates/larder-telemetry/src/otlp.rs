@@ -44,7 +44,8 @@ pub(crate) fn encode(
 }
 
 fn request_span(FinishedRequest { report, outcome, started }: &FinishedRequest) -> Option<Span> {
-    let (trace, info) = (report.trace?, report.info);
+    let trace = report.trace?;
+    let info = report.info;
     let mut attributes = vec![
         text("larder.face", info.front_end.as_str()),
         text("larder.class", info.class.as_str()),

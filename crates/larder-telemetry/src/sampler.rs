@@ -48,8 +48,8 @@ mod tests {
 
     /// Returns how many of 1000 requests are traced.
     fn traced(sampler: (bool, f64), front_end: FrontEnd, parent: Option<bool>) -> usize {
-        let (sampler, random) =
-            (Sampler { is_parent_based: sampler.0, ratio: sampler.1 }, Random::seeded(1));
+        let sampler = Sampler { is_parent_based: sampler.0, ratio: sampler.1 };
+        let random = Random::seeded(1);
         let info =
             RequestInfo { front_end, class: RequestClass::Read, operation: "", requester: None };
         let parent = parent.map(|is_sampled| TraceContext { trace_id: 1, span_id: 2, is_sampled });
@@ -73,7 +73,8 @@ mod tests {
     #[test]
     fn a_span_joins_its_parent_and_all_nodes_decide_alike() {
         let sampler = Sampler { is_parent_based: false, ratio: 0.5 };
-        let (front_end, class) = (FrontEnd::Peer, RequestClass::Read);
+        let front_end = FrontEnd::Peer;
+        let class = RequestClass::Read;
         let info = RequestInfo { front_end, class, operation: "", requester: None };
         for seed in 0..20 {
             let sample = |trace_id| {

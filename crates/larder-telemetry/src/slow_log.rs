@@ -30,10 +30,12 @@ pub(crate) fn spawn(tracker: &Arc<RequestTracker>, clock: &Clock) -> AbortOnDrop
 
 /// Logs each request when it becomes slow, and again whenever its age has doubled.
 async fn log_waiting(tracker: Arc<RequestTracker>, clock: Clock) {
-    let (mut limiter, mut logged_at) = (LineLimiter::new(&clock), HashMap::new());
+    let mut limiter = LineLimiter::new(&clock);
+    let mut logged_at = HashMap::new();
     loop {
         clock.tick(CHECK_INTERVAL).await;
-        let (threshold, earlier) = (tracker.slow_threshold(), mem::take(&mut logged_at));
+        let threshold = tracker.slow_threshold();
+        let earlier = mem::take(&mut logged_at);
         if threshold.is_zero() {
             continue;
         }

@@ -43,7 +43,8 @@ const PARENT: TraceContext = TraceContext {
 
 /// Starts a read of `/lake/KEY` that waits for the store.
 fn start_read(tracker: &Arc<RequestTracker>, key: &str) -> (RequestTimer, WaitGuard) {
-    let (front_end, class) = (FrontEnd::S3, RequestClass::Read);
+    let front_end = FrontEnd::S3;
+    let class = RequestClass::Read;
     let info = RequestInfo { front_end, class, operation: "GetObject", requester: None };
     let mut timer = RequestTimer::start(tracker, info, || Some(PARENT));
     timer.activity();
@@ -98,13 +99,15 @@ fn capture_log() -> (DefaultGuard, Receiver<Value>) {
 
 #[tokio::test]
 async fn a_slow_request_is_logged_whenever_its_age_has_doubled_and_at_its_end() {
-    let ((_guard, lines), clock) = (capture_log(), Clock::manual(UnixMillis(0)));
+    let (_guard, lines) = capture_log();
+    let clock = Clock::manual(UnixMillis(0));
     let tracker = Arc::<RequestTracker>::default();
     let _task = slow_log::spawn(&tracker, &clock);
     tracker.set_slow_threshold(Duration::from_secs(3_600));
     finish(start_read(&tracker, "fast"));
     tracker.set_slow_threshold(Duration::from_millis(1));
-    let (read, mut age) = (start_read(&tracker, "slow"), 0);
+    let read = start_read(&tracker, "slow");
+    let mut age = 0;
     for _ in 0..3 {
         let line = until(&clock, || lines.try_recv().ok()).await;
         let fields = ["message", "path", "waiting_on"].map(|name| &line[name]);
@@ -136,7 +139,8 @@ impl MockCollector {
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (sender, exports) = mpsc::unbounded_channel();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (sender, reply) = (sender.clone(), reply.clone());
+            let sender = sender.clone();
+            let reply = reply.clone();
             async move {
                 let (head, body) = request.into_parts();
                 let _ = sender.send((head, body.collect().await.unwrap().to_bytes()));
@@ -155,8 +159,8 @@ impl MockCollector {
         });
         tokio::spawn(async move {
             loop {
-                let (io, service) =
-                    (TokioIo::new(listener.accept().await.unwrap().0), service.clone());
+                let io = TokioIo::new(listener.accept().await.unwrap().0);
+                let service = service.clone();
                 let _ = match protocol {
                     "grpc" => {
                         http2::Builder::new(TokioExecutor::new())
@@ -218,7 +222,8 @@ async fn a_full_batch_is_exported_over_http_and_grpc() {
         ("grpc", 0, grpc_method, "application/grpc"),
     ] {
         let MockCollector { settings, mut exports } = MockCollector::start(protocol, status).await;
-        let (tracker, clock) = (Arc::<RequestTracker>::default(), Clock::manual(UnixMillis(0)));
+        let tracker = Arc::<RequestTracker>::default();
+        let clock = Clock::manual(UnixMillis(0));
         let _task = ExportTask::spawn(&tracker, settings, &clock).unwrap();
         ["a", "b"].into_iter().for_each(|key| finish(start_read(&tracker, key)));
         let (head, mut body) = timeout(PATIENCE, exports.recv()).await.unwrap().unwrap();
@@ -249,7 +254,8 @@ async fn a_full_batch_is_exported_over_http_and_grpc() {
 #[tokio::test]
 async fn a_full_queue_drops_traces_and_a_partial_batch_leaves_after_the_delay() {
     let MockCollector { settings, mut exports } = MockCollector::start("grpc", 0).await;
-    let (tracker, clock) = (Arc::<RequestTracker>::default(), Clock::manual(UnixMillis(0)));
+    let tracker = Arc::<RequestTracker>::default();
+    let clock = Clock::manual(UnixMillis(0));
     let _task = ExportTask::spawn(&tracker, settings, &clock).unwrap();
     ["a", "b", "c", "dropped"].into_iter().for_each(|key| finish(start_read(&tracker, key)));
     for expected in [&["/lake/a", "/lake/b"][..], &["/lake/c"]] {
@@ -263,7 +269,8 @@ async fn a_batch_is_retried_three_times_and_only_after_a_transient_failure() {
     for (status, attempts) in [(503, 4), (400, 1)] {
         let MockCollector { settings, mut exports } =
             MockCollector::start("http/protobuf", status).await;
-        let (tracker, clock) = (Arc::<RequestTracker>::default(), Clock::manual(UnixMillis(0)));
+        let tracker = Arc::<RequestTracker>::default();
+        let clock = Clock::manual(UnixMillis(0));
         let _task = ExportTask::spawn(&tracker, settings, &clock).unwrap();
         ["a", "b", "c"].into_iter().for_each(|key| finish(start_read(&tracker, key)));
         for attempt in 0..=attempts {
@@ -275,7 +282,8 @@ async fn a_batch_is_retried_three_times_and_only_after_a_transient_failure() {
 
 #[tokio::test]
 async fn statuses_are_transient_as_otlp_defines() {
-    let (transient, permanent) = (Some(ErrorKind::Unavailable), Some(ErrorKind::Invalid));
+    let transient = Some(ErrorKind::Unavailable);
+    let permanent = Some(ErrorKind::Invalid);
     for (protocol, status, expected) in [
         ("http/protobuf", 202, None),
         ("http/protobuf", 429, transient),

@@ -109,7 +109,8 @@ impl Parser<'_> {
 
     /// Reads a document, or the replacement text of an entity nested `depth` levels deep.
     fn read(&mut self, text: &str, depth: usize) -> Result<(), ParseError> {
-        let (mut reader, is_trusted) = (Reader::from_str(text), self.load.is_some());
+        let mut reader = Reader::from_str(text);
+        let is_trusted = self.load.is_some();
         reader.config_mut().allow_dangling_amp = !is_trusted;
         reader.config_mut().expand_empty_elements = true;
         let open_before = self.open.len();

@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn text_is_escaped_and_read_back_exactly() {
-        let (mut document, key) = (XmlWriter::document("Error"), " a<b>&\"\r\u{1}ü ");
+        let mut document = XmlWriter::document("Error");
+        let key = " a<b>&\"\r\u{1}ü ";
         document.text("Key", key);
         let text = document.finish("Error");
         assert!(text.ends_with("<Key> a&lt;b&gt;&amp;&quot;&#xd;&#x1;ü </Key></Error>"), "{text}");

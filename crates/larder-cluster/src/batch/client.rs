@@ -29,7 +29,8 @@ impl Cluster {
         let body = self.while_alive(&peer, reply).await?.into_body();
         let body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
         let answers = stream::try_unfold((body, calls.len()), move |(mut body, remaining)| {
-            let (this, peer) = (Arc::clone(&self), peer.clone());
+            let this = Arc::clone(&self);
+            let peer = peer.clone();
             async move {
                 if remaining == 0 {
                     // Read the end of the body, so that the connection returns to the pool.

@@ -32,7 +32,8 @@ struct DataHeader {
 
 /// Encodes an answer as the three parts of its record.
 pub(super) fn encode(index: usize, answer: Result<PeerAnswer>) -> Result<[Bytes; 3]> {
-    let (mut header, mut payload) = (Header { index, ..Header::default() }, Bytes::new());
+    let mut header = Header { index, ..Header::default() };
+    let mut payload = Bytes::new();
     match answer {
         Ok(PeerAnswer { response, data }) => {
             header.response = response;

@@ -63,12 +63,14 @@ impl BatchServer {
         if calls.len() > CALLS_MAX {
             return Err(Error::invalid(format!("a request may have at most {CALLS_MAX} calls")));
         }
-        let (this, (sender, mut receiver)) = (Arc::clone(self), mpsc::channel(QUEUED_MAX));
+        let this = Arc::clone(self);
+        let (sender, mut receiver) = mpsc::channel(QUEUED_MAX);
         TaskKind::Request.spawn_on(
             runtime,
             inherit(async move {
                 let answer = |(index, call)| {
-                    let (this, sender) = (Arc::clone(&this), sender.clone());
+                    let this = Arc::clone(&this);
+                    let sender = sender.clone();
                     async move {
                         let record = record::encode(
                             index,
@@ -167,8 +169,8 @@ impl BatchServer {
             ..ReadOptions::default()
         };
         let reading = self.filesystem.read(&Caller::node(), &request.path, options).await?;
-        let (mut chunks, mut bytes) =
-            (reading.into_stream(), Vec::with_capacity(range.length() as usize));
+        let mut chunks = reading.into_stream();
+        let mut bytes = Vec::with_capacity(range.length() as usize);
         while let Some(chunk) = chunks.try_next().await? {
             bytes.extend_from_slice(&chunk);
         }
@@ -189,7 +191,8 @@ impl AsRef<[u8]> for LeasedData {
 fn inline_range(span: RangeSpec, length: u64) -> Option<ByteRange> {
     let wanted = span.resolve(length).filter(|range| !range.is_empty())?;
     let wanted = if length <= SMALL_FILE_MAX { ByteRange::new(0, length) } else { wanted };
-    let (pages, piece) = (page::align(wanted, length), Piece::at(wanted.start, length));
+    let pages = page::align(wanted, length);
+    let piece = Piece::at(wanted.start, length);
     (pages.length() <= INLINE_MAX && piece.segment.0 == 0 && pages.end <= piece.end)
         .then_some(pages)
 }

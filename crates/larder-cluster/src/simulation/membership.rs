@@ -175,7 +175,8 @@ fn cache_only_node_owns_nothing_and_is_forgotten_once_it_is_gone() {
     let mut world = World::new(1, 4);
     world.nodes[3].members.me.weight = 0;
     world.advance(CONVERGENCE_S);
-    let (owner, cache) = (world.id(2), world.id(3));
+    let owner = world.id(2);
+    let cache = world.id(3);
     for node in &world.nodes {
         let owner_of = |piece| node.members.owner(super::slot(piece)).unwrap_or(node.members.me.id);
         let owners: BTreeSet<_> = (0..super::PIECES).map(owner_of).collect();

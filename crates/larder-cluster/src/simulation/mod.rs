@@ -72,7 +72,8 @@ fn slot(piece: u32) -> Slot {
 }
 
 fn member(at: usize) -> Member {
-    let (id, address) = (WorkerId(at as u64 * 977 + 13), format!("10.0.0.{at}:9712"));
+    let id = WorkerId(at as u64 * 977 + 13);
+    let address = format!("10.0.0.{at}:9712");
     Member { id, weight: 1 + at as u32 % 3, address, ..Member::default() }
 }
 
@@ -112,7 +113,8 @@ impl World {
     }
 
     fn can_reach(&self, from: usize, to: usize) -> bool {
-        let (one, other) = (&self.nodes[from], &self.nodes[to]);
+        let one = &self.nodes[from];
+        let other = &self.nodes[to];
         let is_cut = self.cut.contains(&(from, to)) || self.cut.contains(&(to, from));
         one.is_running && !one.frozen && other.is_running && !other.frozen && !is_cut
     }
@@ -130,7 +132,8 @@ impl World {
     }
 
     fn heartbeat(&mut self, from: usize, to: usize) {
-        let (there, hello) = (self.nodes[to].members.me.address.clone(), self.hello(from, to));
+        let there = self.nodes[to].members.me.address.clone();
+        let hello = self.hello(from, to);
         // The request may be delivered even if the reply is lost.
         let is_delivered =
             self.nodes[to].is_running && !self.nodes[to].frozen && !self.cut.contains(&(from, to));
@@ -303,7 +306,8 @@ fn run(seed: u64) {
             if let Some(at) = running.get(world.random_index(running.len().max(1))) {
                 world.read(*at, piece as u32);
             }
-            let (fetches, nodes) = (world.fetches[piece], world.nodes.len() as u32);
+            let fetches = world.fetches[piece];
+            let nodes = world.nodes.len() as u32;
             assert!(fetches <= nodes, "{fetches} fetches of one version, by {nodes} nodes");
         }
     }
@@ -347,7 +351,8 @@ fn outage_moves_only_the_pieces_of_the_failed_node() {
         let members = &world.nodes[0].members;
         (0..PIECES).map(|piece| members.owner(slot(piece)).unwrap_or(members.me.id)).collect()
     };
-    let (before, gone) = (owners(&world), member(2).id);
+    let before = owners(&world);
+    let gone = member(2).id;
     assert!(before.contains(&gone));
     world.nodes[2].is_running = false;
     (0..20).for_each(|_| world.round());
@@ -405,7 +410,9 @@ fn many_members() {
             (0..count).map(|at| Membership::new(member(at), NodeInfo::default())).collect();
         let at_address: HashMap<String, usize> =
             (0..count).map(|at| (member(at).address, at)).collect();
-        let (mut bytes, mut agreed, mut last) = (0, None, 0);
+        let mut bytes = 0;
+        let mut agreed = None;
+        let mut last = 0;
         for second in 1..200_u64 {
             let now = Duration::from_secs(second);
             last = 0;

@@ -30,7 +30,8 @@ impl World {
 
     /// Returns the running nodes that know of a twin of node 2.
     fn aware(&self) -> Vec<usize> {
-        let (id, mut running) = (self.nodes[2].members.me.id, self.running());
+        let id = self.nodes[2].members.me.id;
+        let mut running = self.running();
         running.retain(|at| self.nodes[*at].members.has_twin(id, self.now(*at)));
         running
     }

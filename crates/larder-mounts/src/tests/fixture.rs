@@ -124,10 +124,11 @@ impl Site {
         settings: NodeSettings,
         mounts: &[Definition],
     ) -> Arc<Node> {
-        let (context, is_clustered) = (self.context(), settings.is_clustered);
+        let context = self.context();
+        let is_clustered = settings.is_clustered;
         let initial = InitialMounts::open(settings, mounts.to_vec(), context.clone()).unwrap();
-        let (cache, StoreContext { clock, metrics, memory, .. }) =
-            (tempfile::tempdir().unwrap(), context);
+        let cache = tempfile::tempdir().unwrap();
+        let StoreContext { clock, metrics, memory, .. } = context;
         let pages =
             DirectoryOptions { path: cache.path().join("pages"), capacity: ByteSize(1 << 26) };
         let worker = Worker::open(WorkerParts {
@@ -140,7 +141,8 @@ impl Site {
             clock: clock.clone(),
             metrics: Arc::clone(&metrics),
         });
-        let (worker, work) = (worker.unwrap(), Arc::new(Work::default()));
+        let worker = worker.unwrap();
+        let work = Arc::new(Work::default());
         let replicator = Replicator::new(clock.clone(), Random::seeded(1));
         let filesystem = Filesystem::new(FilesystemParts {
             mounts: initial.stores().into_iter().map(|it| it.record).collect(),
@@ -196,7 +198,8 @@ impl Node {
         settings: Value,
         force: bool,
     ) -> Result<MountChangeResult> {
-        let (name, settings) = (name.to_owned(), serde_json::from_value(settings).unwrap());
+        let name = name.to_owned();
+        let settings = serde_json::from_value(settings).unwrap();
         Arc::clone(&self.registry).change(MountChangeBody { name, verb, settings, force }).await
     }
 

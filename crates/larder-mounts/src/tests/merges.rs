@@ -26,10 +26,12 @@ async fn a_change_reaches_all_nodes_or_names_those_that_missed_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_changes_merge_alike_in_every_order() {
-    let (site, addresses) = (Site::new(), ["a", "b", "c"]);
+    let site = Site::new();
+    let addresses = ["a", "b", "c"];
     let nodes =
         [site.start("a", &[]).await, site.start("b", &[]).await, site.start("c", &[]).await];
-    let ([a, b, c], pairs) = (&nodes, [[0, 1], [1, 2], [2, 0]]);
+    let [a, b, c] = &nodes;
+    let pairs = [[0, 1], [1, 2], [2, 0]];
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let [edited, removed, added] =
             ["edited", "removed", "added"].map(|it| format!("{it}{}{}", order[0], order[1]));
@@ -63,7 +65,8 @@ async fn concurrent_changes_merge_alike_in_every_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_loses_to_a_removal_says_so_and_the_name_can_be_used_again() {
     let site = Site::new();
-    let (a, b) = (site.start("a", &[]).await, site.start("b", &[]).await);
+    let a = site.start("a", &[]).await;
+    let b = site.start("b", &[]).await;
     a.add("lake", &site.store("one")).await.unwrap();
     site.connect(&[]);
     b.remove("lake").await.unwrap();
@@ -90,7 +93,8 @@ async fn a_name_means_one_store_on_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_change_waits_for_a_job_on_another_node() {
     let site = Site::new();
-    let (a, b) = (site.start("a", &[]).await, site.start("b", &[]).await);
+    let a = site.start("a", &[]).await;
+    let b = site.start("b", &[]).await;
     a.add("lake", &site.store("one")).await.unwrap();
     *b.work.job.lock().unwrap() = Some("lake");
     let moved = json!({ "uri": site.store("two") });

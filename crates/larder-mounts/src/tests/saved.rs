@@ -13,7 +13,8 @@ use crate::{InitialMounts, command_mounts, was_ever_added};
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_and_removals_outlive_the_process() {
     let site = Site::new();
-    let (a, b) = (site.start("a", &[]).await, site.start("b", &[]).await);
+    let a = site.start("a", &[]).await;
+    let b = site.start("b", &[]).await;
     a.add("kept", &site.store("one")).await.unwrap();
     a.add("gone", &site.store("one")).await.unwrap();
     site.connect(&[]);
@@ -29,7 +30,8 @@ async fn changes_and_removals_outlive_the_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_packed_file_of_format_1_is_read() {
-    let (site, mut archive) = (Site::new(), Vec::new());
+    let site = Site::new();
+    let mut archive = Vec::new();
     let packed = include_bytes!("../../../../tests/system/formats/mounts-1.tar.gz");
     GzDecoder::new(&packed[..]).read_to_end(&mut archive).unwrap();
     // A tar entry is a block that starts with the name, and then the content, padded with NULs.

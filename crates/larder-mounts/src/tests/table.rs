@@ -37,7 +37,8 @@ async fn concurrent_sources_lose_none_of_each_others_mounts() {
     let site = Site::new();
     let configured = site.configured("lake", "one", "");
     let node = site.start("a", std::slice::from_ref(&configured)).await;
-    let (sizes, worker) = (Arc::new(Mutex::new(Vec::new())), Arc::downgrade(&node.worker));
+    let sizes = Arc::new(Mutex::new(Vec::new()));
+    let worker = Arc::downgrade(&node.worker);
     let seen = Arc::clone(&sizes);
     node.registry.set_observer(Box::new(move |mounts| {
         assert!(mounts.iter().all(|it| worker.upgrade().unwrap().storage(&it.name).is_ok()));
@@ -46,10 +47,12 @@ async fn concurrent_sources_lose_none_of_each_others_mounts() {
     }));
     let mut tasks = JoinSet::new();
     for number in 0..4 {
-        let (command, uri) = (Arc::clone(&node), site.store("two"));
+        let command = Arc::clone(&node);
+        let uri = site.store("two");
         tasks
             .spawn(async move { drop(command.add(&format!("pond{number}"), &uri).await.unwrap()) });
-        let (snapshot, origin) = (Arc::clone(&node), node.record("lake").unwrap());
+        let snapshot = Arc::clone(&node);
+        let origin = node.record("lake").unwrap();
         tasks.spawn_blocking(move || mount_snapshot(&snapshot, &origin, &format!("v{number}")));
     }
     node.registry.reload(vec![configured, site.configured("sea", "two", "")]).await;

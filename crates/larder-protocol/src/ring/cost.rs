@@ -98,7 +98,8 @@ fn negative_log2(draw: u64) -> u64 {
 impl Ord for Cost {
     /// Compares `bits / weight` without dividing. Ties go to the lower id.
     fn cmp(&self, other: &Self) -> Ordering {
-        let (left, right) = (self.bits * other.weight, other.bits * self.weight);
+        let left = self.bits * other.weight;
+        let right = other.bits * self.weight;
         left.cmp(&right).then(self.id.cmp(&other.id))
     }
 }

@@ -69,7 +69,8 @@ fn golden() -> Value {
         let segments = (0..100_u32).map(|number| {
             let id = u128::from(random.next()) << 64 | u128::from(random.next());
             let index = if number % 2 == 0 { 0 } else { random.next() as u32 };
-            let (file, segment) = (FileId(id), SegmentIndex(index));
+            let file = FileId(id);
+            let segment = SegmentIndex(index);
             json!({
                 "file": file.to_string(),
                 "segment": index,

@@ -405,7 +405,8 @@ mod tests {
     #[test]
     fn pieces_are_contiguous_and_the_tail_belongs_to_the_first() {
         for length in [0, 1, PIECE_SIZE, PIECE_SIZE + 1, 3 * PIECE_SIZE, 3 * PIECE_SIZE + 100_000] {
-            let (mut offset, mut pieces) = (0, Vec::new());
+            let mut offset = 0;
+            let mut pieces = Vec::new();
             while offset < length {
                 let piece = Piece::at(offset, length);
                 assert_eq!(Piece::at(piece.end - 1, length), piece);

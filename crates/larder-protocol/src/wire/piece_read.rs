@@ -67,7 +67,8 @@ pub struct RelayOffer {
 impl PieceRequest {
     /// Returns metadata that pins a read to the requested version.
     pub fn status(&self) -> FileStatus {
-        let (length, version) = (self.length, self.version.clone());
+        let length = self.length;
+        let version = self.version.clone();
         FileStatus { length, version, modified: UnixMillis(0), attributes: None, execute_bits: 0 }
     }
 

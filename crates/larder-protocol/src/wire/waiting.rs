@@ -105,7 +105,9 @@ impl WaitingFile {
     /// Creates an entry with only a size, a time and a state.
     pub fn new(bytes: u64, since: Option<SystemTime>, state: WaitingState) -> Self {
         let since = since.map_or(UnixMillis(0), UnixMillis::from_system_time);
-        let (path, why, place) = (None, None, None);
+        let path = None;
+        let why = None;
+        let place = None;
         Self { path, bytes, since, state, sent_bytes: None, why, next_try: None, place }
     }
 }

@@ -117,10 +117,13 @@ impl ReplicatedKeyStore {
     /// # Errors
     /// The error of the first invalid change. In that case nothing is changed.
     pub async fn change(self: &Arc<Self>, changes: Vec<KeyChange>) -> Result<KeyChangeResult> {
-        let (mut entries, mut keys, now) = (Entries::new(), Vec::new(), self.clock.now());
+        let mut entries = Entries::new();
+        let mut keys = Vec::new();
+        let now = self.clock.now();
         {
             let mut records = self.records.lock();
-            let (mut next, mut next_records) = ((*self.map.snapshot()).clone(), records.clone());
+            let mut next = (*self.map.snapshot()).clone();
+            let mut next_records = records.clone();
             for change in &changes {
                 let known = next_records.get(&change.name).map(|key| &**key);
                 let key = change.applied(known, now)?;
@@ -176,7 +179,8 @@ impl KeyChange {
     /// with the current record (`now`). Fields that the change did not set are ignored.
     fn is_in_effect(&self, made: Option<&KeyRecord>, now: Option<&KeyRecord>) -> bool {
         let Some((made, now)) = made.zip(now) else { return made.is_none() && now.is_none() };
-        let (own, other) = (made.limits, now.limits);
+        let own = made.limits;
+        let other = now.limits;
         let limits = [
             (self.requests_per_second, own.requests_per_second == other.requests_per_second),
             (self.bytes_per_second, own.bytes_per_second == other.bytes_per_second),

@@ -72,7 +72,8 @@ impl LegacyProtocol for ReplicatedKeyStore {
     }
 
     async fn push(&self, peer: &Peer, records: &[Record], receipt: Option<&str>) -> Result<Value> {
-        let (entries, receipt) = (records.iter().cloned().collect(), receipt.map(str::to_owned));
+        let entries = records.iter().cloned().collect();
+        let receipt = receipt.map(str::to_owned);
         self.send_legacy(peer, LegacyMessage::Push { entries, receipt }).await
     }
 }

@@ -193,7 +193,8 @@ impl Replica for ReplicatedKeyStore {
     }
 
     fn import(&self, records: Vec<Record>) -> Result<()> {
-        let ((mut entries, result), now) = (decode_entries(records), self.clock.now());
+        let (mut entries, result) = decode_entries(records);
+        let now = self.clock.now();
         entries.retain(|(name, entry)| !purge::has_expired(name, entry, now));
         let mut records = self.records.lock();
         let map = self.map.snapshot();

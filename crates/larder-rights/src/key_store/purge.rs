@@ -79,7 +79,8 @@ impl ReplicatedKeyStore {
     /// they return.
     /// Fails if too many different paths have been purged.
     pub async fn purge(&self, path: &Path) -> Result<PurgeReceipt> {
-        let (path, time) = (path.to_string(), self.clock.now());
+        let path = path.to_string();
+        let time = self.clock.now();
         self.map.edit(&path, Edit::Remove)?;
         let mut confirmation =
             self.replicator.confirm(MAP, std::slice::from_ref(&path), Some(&path)).await;
@@ -111,7 +112,8 @@ impl ReplicatedKeyStore {
 
     /// Returns the paths and ids of the purges that this node has not completed.
     pub(super) fn pending_purges(&self) -> Vec<(String, u64)> {
-        let (map, purged) = (self.map.snapshot(), self.map.local::<BTreeMap<String, u64>>(PURGED));
+        let map = self.map.snapshot();
+        let purged = self.map.local::<BTreeMap<String, u64>>(PURGED);
         let pending = map
             .iter()
             .filter(|(path, entry)| path.starts_with('/') && purged.get(*path) != Some(&entry.id));
@@ -122,8 +124,8 @@ impl ReplicatedKeyStore {
     fn expire_purges(&self) {
         let now = self.clock.now();
         self.map.discard(|name, entry| has_expired(name, entry, now));
-        let (map, mut purged) =
-            (self.map.snapshot(), self.map.local::<BTreeMap<String, u64>>(PURGED));
+        let map = self.map.snapshot();
+        let mut purged = self.map.local::<BTreeMap<String, u64>>(PURGED);
         let count = purged.len();
         purged.retain(|path, _| map.get(path).is_some());
         if purged.len() != count {

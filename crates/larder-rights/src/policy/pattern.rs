@@ -33,7 +33,8 @@ impl Pattern {
         user: &str,
         wildcards: bool,
     ) -> Result<Option<Self>, String> {
-        let (mut pattern, mut is_complete) = (Self::default(), true);
+        let mut pattern = Self::default();
+        let mut is_complete = true;
         while let Some(character) = text.chars().next() {
             if let Some(remainder) = text.strip_prefix("${") {
                 let (name, rest) = remainder

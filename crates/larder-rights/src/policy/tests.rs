@@ -55,7 +55,8 @@ fn sending(headers: &[(&str, &str)], parameters: &[(&str, &str)]) -> RequestCont
 #[test]
 fn operators_decide_as_in_iam() {
     let context = sending(&[("x-amz-acl", "private")], &[]);
-    let (acl, absent) = ("s3:x-amz-acl", "s3:x-amz-storage-class");
+    let acl = "s3:x-amz-acl";
+    let absent = "s3:x-amz-storage-class";
     for (operator, key, value, expected) in [
         ("StringEquals", acl, json!(["public-read", "private"]), true),
         ("StringEquals", acl, json!("priv*"), false),
@@ -310,7 +311,8 @@ fn only_paths_to_deny_exceptions_are_visible() {
         { "Effect": "Deny", "Action": LIST, "Resource": "*",
           "Condition": { "StringNotLike": { "s3:prefix": "pub/lic/*" } } },
     ]));
-    let (policy, context) = (policy.unwrap(), RequestContext::default());
+    let policy = policy.unwrap();
+    let context = RequestContext::default();
     let shown = |directory: &&str| policy.has_access_below("lake", directory, on(&context));
     assert!(["", "t/", "t/ana/", "t/ana/deep/", "pub/", "pub/lic/"].iter().all(shown));
     assert!(!["t/bob/", "x/", "pub/x/"].iter().any(shown));
