@@ -127,7 +127,8 @@ impl Checker<'_> {
         (key, value): (&'static str, Value),
         is_current: bool,
     ) -> Result<(), (&'static str, Moment, &'static str)> {
-        let (history, states) = (self.history, &self.history.states[key]);
+        let history = self.history;
+        let states = &self.history.states[key];
         let mut bounds = self.bounds(request, (key, value), end);
         if is_current {
             bounds.push((history.newest(key, request.begin), "rule 6, the answer was cached"));
@@ -140,7 +141,9 @@ impl Checker<'_> {
     }
 
     fn bounds(&self, request: &Request, answer: (&'static str, Value), end: Moment) -> Vec<Bound> {
-        let (history, key, commit) = (self.history, answer.0, self.settings.layout.commit());
+        let history = self.history;
+        let key = answer.0;
+        let commit = self.settings.layout.commit();
         let reaches = |from, at| history.reaches((from, at), request.node, request.begin);
         let expired = before(request.begin, self.age_max(request, answer, end));
         let mut bounds = vec![(history.newest(key, expired), "rule 2, older than the freshness")];

@@ -77,7 +77,8 @@ impl History {
         if let Operation::CopyFrom(source) = request.operation {
             return outruns(source);
         }
-        let (key, newest) = (request.key, self.newest(request.key, end));
+        let key = request.key;
+        let newest = self.newest(request.key, end);
         let is_untold_after = |state: usize, node| {
             (state + 1..=newest).any(|later| self.may_be_untold(key, later, node, end))
         };

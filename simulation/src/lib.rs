@@ -24,7 +24,9 @@ pub struct Seeds {
 impl Seeds {
     /// Calls `run` for each seed, and prints its reports and how many `runs` failed.
     pub fn run(&self, runs: &str, run: impl Fn(u64) -> Result<(), String> + Sync) -> ExitCode {
-        let (next, ran, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+        let next = AtomicU64::new(0);
+        let ran = AtomicU64::new(0);
+        let failed = AtomicU64::new(0);
         let work = || {
             while failed.load(Relaxed) < self.failures
                 && let Some(number) = Some(next.fetch_add(1, Relaxed)).filter(|n| *n < self.count)

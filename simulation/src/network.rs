@@ -103,7 +103,9 @@ impl Network {
         to: WorkerId,
         handle: impl FnOnce(Endpoint) -> BoxFuture<'static, Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let (world, from, to) = (Arc::clone(&self.world), self.node, to.0 as usize - 1);
+        let world = Arc::clone(&self.world);
+        let from = self.node;
+        let to = to.0 as usize - 1;
         let (respond, mut responses) = mpsc::unbounded_channel();
         let is_dead = world.lock().nodes[from].views[to].is_dead;
         watch(&world, (from, to), if is_dead { PROBE_DELAY_MS } else { DETECTION_MS }, &respond);
@@ -202,7 +204,8 @@ fn watch<T: Send + 'static>(
     ms: u64,
     respond: &Responder<T>,
 ) {
-    let (later, respond) = (Arc::clone(world), respond.clone());
+    let later = Arc::clone(world);
+    let respond = respond.clone();
     let was_silent = !world.lock().answers(from, to);
     world.after(ms, None, move || {
         if respond.is_closed() {
@@ -285,7 +288,8 @@ pub(crate) async fn serve_piece(endpoint: Endpoint, request: PieceRequest) -> Re
     let plan = endpoint.worker.plan_reply(&request)?;
     let mut chunks = Vec::new();
     if let Some(range) = plan.body() {
-        let (span, pinned) = (RangeSpec::Range(range), Some(request.status()));
+        let span = RangeSpec::Range(range);
+        let pinned = Some(request.status());
         let options =
             ReadOptions { span, pinned, origin: request.origin(), ..ReadOptions::default() };
         let reading = endpoint.files.read(&Caller::node(), &request.path, options).await?;

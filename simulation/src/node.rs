@@ -112,8 +112,10 @@ pub(crate) fn open_idle_node(
     peers: Arc<dyn Peers>,
     clock: &Clock,
 ) -> Endpoint {
-    let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
-    let (record, storage) = (mount_record(freshness), MountedStore::bare(storage));
+    let budget = MemoryBudget::new(64 << 20);
+    let metrics = Arc::new(Metrics::new());
+    let record = mount_record(freshness);
+    let storage = MountedStore::bare(storage);
     let cache = DirectoryOptions { path: directory.join("cache"), capacity };
     let worker = Worker::open(WorkerParts {
         id: id(node),
@@ -152,7 +154,8 @@ impl ReadPermissions for EveryKeyMayRead {
 /// Queues a task that occupies the blocking thread, opens the `previous` gate, and waits until the
 /// thread has done everything between the two.
 fn close_gate(runtime: &Runtime, previous: Option<&mpsc::Sender<()>>) -> mpsc::Sender<()> {
-    let ((gate, opened), (arrive, arrived)) = (mpsc::channel(), mpsc::channel());
+    let (gate, opened) = mpsc::channel();
+    let (arrive, arrived) = mpsc::channel();
     runtime.spawn_blocking(move || {
         _ = arrive.send(());
         _ = opened.recv();

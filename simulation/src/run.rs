@@ -74,7 +74,8 @@ pub(crate) struct Machine {
 impl Settings {
     fn draw(random: &Random) -> Self {
         let seconds = |seconds| Some(Freshness::MaxAge(Duration::from_secs(seconds)));
-        let (always, immutable) = (Some(Freshness::Always), Some(Freshness::Immutable));
+        let always = Some(Freshness::Always);
+        let immutable = Some(Freshness::Immutable);
         let pauses = pick(random, &[0, 0, 3]);
         let freshness = match pauses {
             0 => [None, None, seconds(2), seconds(5), seconds(600), always, immutable],
@@ -118,8 +119,8 @@ impl Cluster {
     }
 
     fn start(&mut self, index: NodeIndex) {
-        let (machine, directory) =
-            (&mut self.machines[index], self.directory.path().join(index.to_string()));
+        let machine = &mut self.machines[index];
+        let directory = self.directory.path().join(index.to_string());
         let mut state = self.world.lock();
         state.note("", format!("n{index} starts"));
         greet(&mut state, index);
@@ -194,7 +195,8 @@ impl Cluster {
 /// Creates a directory, in memory if possible.
 pub(crate) fn temporary_directory() -> TempDir {
     let shared_memory = Some(Path::new("/dev/shm")).filter(|it| it.is_dir());
-    let (mut builder, prefix) = (tempfile::Builder::new(), format!("larder-{}", process::id()));
+    let mut builder = tempfile::Builder::new();
+    let prefix = format!("larder-{}", process::id());
     builder.prefix(&prefix);
     let directory = shared_memory.map_or_else(|| builder.tempdir(), |it| builder.tempdir_in(it));
     directory.expect("a temporary directory can be created")

@@ -59,7 +59,8 @@ pub(crate) fn run(size: usize, directory: &Path) {
     let on_park = Arc::clone(&is_idle);
     let runtime =
         Builder::new_current_thread().on_thread_park(move || on_park.notify_one()).build();
-    let (runtime, clock) = (runtime.expect("it has no I/O"), Clock::manual(START));
+    let runtime = runtime.expect("it has no I/O");
+    let clock = Clock::manual(START);
     let store = Arc::new(MemoryStore::new("lake", clock.clone()));
     let cluster = Cluster::new(size);
     let pass = async |time| {

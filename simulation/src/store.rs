@@ -112,9 +112,13 @@ impl StoreClient {
         (method, key): (&'static str, &str),
         request: impl FnOnce(&ModelStore) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (store, node, key) = (Arc::clone(&self.store), self.node, key.to_owned());
-        let (world, (respond, response)) = (&self.store.world, oneshot::channel());
-        let (sent_ms, name) = (world.lock().now.ms, key.trim_start_matches('/').to_owned());
+        let store = Arc::clone(&self.store);
+        let node = self.node;
+        let key = key.to_owned();
+        let world = &self.store.world;
+        let (respond, response) = oneshot::channel();
+        let sent_ms = world.lock().now.ms;
+        let name = key.trim_start_matches('/').to_owned();
         let applied = name.clone();
         world.after(world.delay(world.settings.store_delay_ms), None, move || {
             let world = &store.world;
@@ -146,7 +150,8 @@ impl UnderStorage for StoreClient {
     }
 
     async fn read(&self, key: &Key, span: RangeSpec, condition: &Condition) -> Result<ReadOutcome> {
-        let (owned, condition) = (key.clone(), condition.clone());
+        let owned = key.clone();
+        let condition = condition.clone();
         self.send(("GET", key.as_str()), move |store| store.read(&owned, span, &condition)).await
     }
 
@@ -164,14 +169,17 @@ impl UnderStorage for StoreClient {
 
     async fn write(&self, key: &Key, file: NewFile<'_>) -> Result<FileStatus> {
         let if_absent = file.precondition == WritePrecondition::IfAbsent;
-        let (owned, length, node) = (key.clone(), file.length, self.node);
+        let owned = key.clone();
+        let length = file.length;
+        let node = self.node;
         let body: Vec<Bytes> = file.body.try_collect().await?;
         assert!(body.concat() == content(length), "the store gets the bytes that were written");
         self.send(("PUT", key.as_str()), move |it| it.put(&owned, length, if_absent, node)).await
     }
 
     async fn delete(&self, key: &Key) -> Result<()> {
-        let (owned, node) = (key.clone(), self.node);
+        let owned = key.clone();
+        let node = self.node;
         let delete = move |store: &ModelStore| {
             store.set(owned.as_str(), None, Some(node));
             Ok(())
@@ -186,7 +194,9 @@ impl UnderStorage for StoreClient {
         _attributes: Option<&Attributes>,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
-        let (from, owned, node) = (from.clone(), to.clone(), self.node);
+        let from = from.clone();
+        let owned = to.clone();
+        let node = self.node;
         let if_absent = precondition == WritePrecondition::IfAbsent;
         let copy = move |it: &ModelStore| it.put(&owned, it.stat(&from)?.length, if_absent, node);
         self.send(("COPY", to.as_str()), copy).await

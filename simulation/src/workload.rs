@@ -46,7 +46,8 @@ pub(crate) fn path(name: &str) -> Path {
 impl Workload {
     pub(crate) fn new(world: &Arc<World>, store: &Arc<ModelStore>) -> Self {
         let table_writer = (!world.settings.has_outside_writers).then_some(None);
-        let (world, store) = (Arc::clone(world), Arc::clone(store));
+        let world = Arc::clone(world);
+        let store = Arc::clone(store);
         Self { world, store, values: 0, table_step: 0, table_writer }
     }
 
@@ -84,7 +85,8 @@ impl Workload {
                 let value = world.chance(700).then(|| self.draw_value());
                 self.write_outside(delay, key, value);
             } else {
-                let (node, change) = (any_node(), self.draw_change(key));
+                let node = any_node();
+                let change = self.draw_change(key);
                 self.send(delay, (node, runs[node]), key, change);
             }
         }
@@ -110,7 +112,8 @@ impl Workload {
     }
 
     fn draw_change(&mut self, key: &str) -> Operation {
-        let (value, world) = (self.draw_value(), &self.world);
+        let value = self.draw_value();
+        let world = &self.world;
         let states = world.lock().history.states[key].clone();
         let recent = world.pick(&states[states.len().saturating_sub(2)..]).value;
         let source = world.pick(&world.settings.layout.mutable());
@@ -157,7 +160,8 @@ impl Workload {
 
     /// Changes a file at the store, which may notify a node some time later.
     fn write_outside(&self, delay: u64, name: &'static str, value: Value) {
-        let (world, store) = (Arc::clone(&self.world), Arc::clone(&self.store));
+        let world = Arc::clone(&self.world);
+        let store = Arc::clone(&self.store);
         self.world.after(delay, None, move || {
             store.set(name, value, None);
             if !world.settings.has_notifications || world.chance(300) {
@@ -196,7 +200,8 @@ fn start(
 ) -> Option<usize> {
     let mut state = world.lock();
     let endpoint = state.nodes[node].endpoint.clone()?;
-    let (number, begin) = (state.history.requests.len(), state.moment());
+    let number = state.history.requests.len();
+    let begin = state.moment();
     let request = Request { node, run, operation, key, begin, end: None, is_lost: false };
     state.history.requests.push(request);
     let world = Arc::clone(world);
@@ -219,9 +224,12 @@ pub(crate) async fn perform(
     name: &'static str,
     operation: Operation,
 ) -> Result<Answer> {
-    let (caller, grant, file) = (Caller::larder(), Grant::internal(), path(name));
+    let caller = Caller::larder();
+    let grant = Grant::internal();
+    let file = path(name);
     let write = |length, only_if| {
-        let (body, attributes) = (stream::iter([Ok(content(length))]).boxed(), <_>::default());
+        let body = stream::iter([Ok(content(length))]).boxed();
+        let attributes = <_>::default();
         let path = file.clone();
         files
             .write(&grant, WriteRequest { path, length, body, attributes, only_if, is_bulk: false })
@@ -282,7 +290,8 @@ pub(crate) async fn perform(
 async fn get(files: &Filesystem, file: &Path, span: RangeSpec) -> Result<Option<FileStatus>> {
     let options = ReadOptions { span, attributes: true, ..ReadOptions::default() };
     let reading = files.read(&Caller::larder(), file, options).await?;
-    let (status, range) = (reading.head.status.clone(), reading.head.range);
+    let status = reading.head.status.clone();
+    let range = reading.head.range;
     files.check_listed(file, &status, span).await?;
     let chunks: Vec<_> = reading.into_stream().try_collect().await?;
     let expected = range.map(|it| content(status.length).slice(it.start as usize..it.end as usize));

@@ -42,8 +42,8 @@ impl Lru {
             .get(version)
             .is_none_or(|at| !self.freshness.allows(now.saturating_sub(*at)));
         for index in page::pages_of(range) {
-            let (page, bytes) =
-                ((version.clone(), index), PAGE_SIZE.min(length - u64::from(index) * PAGE_SIZE));
+            let page = (version.clone(), index);
+            let bytes = PAGE_SIZE.min(length - u64::from(index) * PAGE_SIZE);
             self.uses += 1;
             match self.pages.insert(page.clone(), (bytes, self.uses)) {
                 Some((_, used)) => _ = self.by_use.remove(&used),

@@ -35,8 +35,10 @@ const NODE_CAPACITY: u64 = 32 << 20;
 /// Runs one mix of workloads, prints its table, and returns the bounds that it breaks.
 pub(crate) fn run(seed: u64, days: u64) -> Result<(), String> {
     let mix = Mix::draw(&Random::seeded(seed), days);
-    let (directory, (timer, runtime)) = (temporary_directory(), Timer::new());
-    let (store, cluster) = (Arc::new(BilledStore::new(&timer)), Cluster::new(NODES));
+    let directory = temporary_directory();
+    let (timer, runtime) = Timer::new();
+    let store = Arc::new(BilledStore::new(&timer));
+    let cluster = Cluster::new(NODES);
     let results = runtime.block_on(async {
         let open = |node: usize| {
             let directory = directory.path().join(node.to_string());

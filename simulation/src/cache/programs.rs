@@ -127,8 +127,8 @@ impl Thread<'_> {
                 self.files.load_current(&Caller::larder(), path(name)).await.map(drop)
             }
             Step::Pin(directory, bytes) => {
-                let (directories, pinned_bytes) =
-                    (vec![path(directory)], [(path(directory), *bytes)].into());
+                let directories = vec![path(directory)];
+                let pinned_bytes = [(path(directory), *bytes)].into();
                 let policy = CachePolicy { directories, pinned_bytes, ..CachePolicy::default() };
                 nodes.iter().try_for_each(|it| it.files.admin().set_cache_policy(policy.clone()))
             }
@@ -142,7 +142,8 @@ impl Thread<'_> {
     }
 
     async fn read(&self, name: &str, range: Option<ByteRange>) -> Result<()> {
-        let (file, began) = (path(name), self.site.timer.now());
+        let file = path(name);
+        let began = self.site.timer.now();
         let stored = self.site.store.objects.stat(&file.key).await?;
         let wanted = range.unwrap_or(ByteRange::new(0, stored.length));
         self.files.charge(file.clone(), self.workload);
@@ -168,15 +169,16 @@ impl Thread<'_> {
     }
 
     async fn read_on_mount(&self, file: &Path, range: ByteRange) -> Result<Vec<u8>> {
-        let (caller, mut directory) = (Caller::larder(), root(mount_name()));
+        let caller = Caller::larder();
+        let mut directory = root(mount_name());
         self.site.books().outcomes.entry(self.workload).or_default().lookups += 1;
         for name in file.key.as_str().split('/') {
             if self.files.lookup(&caller, &directory, name).await? == Node::Directory {
                 directory = path(&format!("{}{name}/", directory.key));
             }
         }
-        let (handle, mut bytes) =
-            (self.files.open(&caller, file).await?, vec![0; range.length() as usize]);
+        let handle = self.files.open(&caller, file).await?;
+        let mut bytes = vec![0; range.length() as usize];
         self.files.read_into(&handle, range.start, &mut bytes).await?;
         Ok(bytes)
     }

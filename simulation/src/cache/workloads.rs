@@ -114,9 +114,12 @@ impl Planner<'_> {
     /// Training: several shuffled epochs a day, each far longer than the freshness, on a dataset
     /// that is exchanged every few days.
     fn epochs(&mut self) {
-        let (count, length) = (pick(self.random, &[400, 800]), pick(self.random, &[12, 30]) * KIB);
-        let (classes, lists) = (pick(self.random, &[1, 10, 100]), self.random.below(3) > 0);
-        let (client, lifetime) = (self.client(4, &[400, 1_000]), 2 + self.random.below(2));
+        let count = pick(self.random, &[400, 800]);
+        let length = pick(self.random, &[12, 30]) * KIB;
+        let classes = pick(self.random, &[1, 10, 100]);
+        let lists = self.random.below(3) > 0;
+        let client = self.client(4, &[400, 1_000]);
+        let lifetime = 2 + self.random.below(2);
         self.shapes.push(format!(
             "epochs over {count} files in {classes} classes (listed: {lists}) by {client:?}"
         ));
@@ -137,7 +140,8 @@ impl Planner<'_> {
     /// Queries: each lists a table, and reads the footer and some columns of its recent days.
     fn queries(&mut self) {
         const LENGTH: u64 = 512 * KIB;
-        let (files_per_day, span) = (pick(self.random, &[3, 6]), pick(self.random, &[2, 4]));
+        let files_per_day = pick(self.random, &[3, 6]);
+        let span = pick(self.random, &[2, 4]);
         let client = Client { is_on_mount: false, ..self.client(3, &[0]) };
         let files = |day: u64| {
             (0..files_per_day).map(move |at| format!("queries/day={day:02}/{at}.parquet"))
@@ -164,7 +168,8 @@ impl Planner<'_> {
 
     /// Checkpoints: written every few hours. A restarted job lists them, and reads the latest.
     fn checkpoints(&mut self) {
-        let (client, length) = (self.client(2, &[0]), pick(self.random, &[1_024, 2_048]) * KIB);
+        let client = self.client(2, &[0]);
+        let length = pick(self.random, &[1_024, 2_048]) * KIB;
         for day in 0..self.days {
             let shards = |hour| (0..3).map(move |at| format!("checkpoints/{day}-{hour}/{at}.pt"));
             for hour in [10, 13, 16] {
@@ -179,7 +184,8 @@ impl Planner<'_> {
 
     /// A web server: it knows each path, and a few files get most requests.
     fn web_server(&mut self) {
-        let (count, client) = (pick(self.random, &[1_500, 4_000]), self.client(2, &[100, 2_000]));
+        let count = pick(self.random, &[1_500, 4_000]);
+        let client = self.client(2, &[100, 2_000]);
         self.shapes.push(format!("a web server with {count} files by {client:?}"));
         let name =
             |at: u64| format!("{WEB}/{:02}/{:08x}.png", at % 12, Random::seeded(at).next() as u32);
@@ -199,7 +205,8 @@ impl Planner<'_> {
     fn nightly_dataset(&mut self) {
         const LENGTH: u64 = 40 * KIB;
         let has_new_names = self.is_immutable || self.random.below(2) == 0;
-        let (is_pinned, client) = (self.random.below(2) == 0, self.client(2, &[10, 200]));
+        let is_pinned = self.random.below(2) == 0;
+        let client = self.client(2, &[10, 200]);
         self.shapes.push(format!(
             "a nightly dataset (new names: {has_new_names}, pinned: {is_pinned}) by {client:?}"
         ));
@@ -224,7 +231,8 @@ impl Planner<'_> {
 
     /// A backup: each night it reads more than the cache holds, once and in order.
     fn backup(&mut self) {
-        let (length, client) = (pick(self.random, &[256, 1_024]) * KIB, self.client(1, &[0]));
+        let length = pick(self.random, &[256, 1_024]) * KIB;
+        let client = self.client(1, &[0]);
         let count = CAPACITY * 5 / 4 / length;
         let files: Vec<_> =
             (0..count).map(|at| format!("backup/{:02}/{at:04}.tar", at / 100)).collect();
@@ -255,7 +263,8 @@ impl Planner<'_> {
     }
 
     fn client(&self, threads: usize, pauses_ms: &[u64]) -> Client {
-        let (is_on_mount, nodes) = (self.random.below(2) == 0, pick(self.random, &[1, NODES]));
+        let is_on_mount = self.random.below(2) == 0;
+        let nodes = pick(self.random, &[1, NODES]);
         Client {
             is_on_mount,
             nodes,

@@ -66,8 +66,8 @@ impl Cluster {
     pub(crate) fn start(settings: Settings) -> Self {
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.expect("a temporary directory can be created");
-        let (clock, disk) =
-            (Clock::manual(UnixMillis(1_800_000_000_000)), Disk::new(directory.path()));
+        let clock = Clock::manual(UnixMillis(1_800_000_000_000));
+        let disk = Disk::new(directory.path());
         let activity = Arc::new(Activity {
             threads: 0.into(),
             has_news: false.into(),
@@ -102,8 +102,10 @@ impl Cluster {
 
     /// Runs the nodes until `work` is done, or they are idle after `time`.
     pub(crate) fn run_for<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let (mut work, start) = (pin!(work), self.clock.elapsed());
-        let (waker, mut pauses) = (Waker::from(Arc::clone(&self.activity)), 0);
+        let mut work = pin!(work);
+        let start = self.clock.elapsed();
+        let waker = Waker::from(Arc::clone(&self.activity));
+        let mut pauses = 0;
         let mut step = TICK;
         loop {
             if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(&waker)) {

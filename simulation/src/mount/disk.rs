@@ -18,7 +18,8 @@ static HAS_NAMESPACE: AtomicBool = AtomicBool::new(false);
 
 /// Call this before any other thread is started.
 pub(crate) fn enter_mount_namespace() -> io::Result<()> {
-    let (user, group) = (geteuid(), getegid());
+    let user = geteuid();
+    let group = getegid();
     let mut flags = UnshareFlags::NEWNS;
     flags.set(UnshareFlags::NEWUSER, !user.is_root());
     #[expect(unsafe_code, reason = "there is no safe wrapper for unshare")]

@@ -185,15 +185,16 @@ impl Kernel {
                     .await?;
             }
             Call::Symlink(path) => {
-                let (name, target) = (self.unused(path).await?, String::from_utf8_lossy(TARGET));
+                let name = self.unused(path).await?;
+                let target = String::from_utf8_lossy(TARGET);
                 self.entry(async |vfs, request| {
                     vfs.symlink(request, &name, (*target).into()).await
                 })
                 .await?;
             }
             Call::Link(from, to) => {
-                let (source, name) =
-                    (self.find(from).await.and_then(regular)?, self.unused(to).await?);
+                let source = self.find(from).await.and_then(regular)?;
+                let name = self.unused(to).await?;
                 self.entry(async |vfs, request| vfs.link(request, source.inode, &name).await)
                     .await?;
             }
@@ -356,10 +357,11 @@ impl Kernel {
         if let Some(id) = opened.backing {
             return Ok(Output::Data(self.read_backing_file(id)));
         }
-        let (Stat { length, modified, .. }, is_shared) =
-            (self.stat(inode).await?, self.server.is_shared());
+        let Stat { length, modified, .. } = self.stat(inode).await?;
+        let is_shared = self.server.is_shared();
         // `FUSE_AUTO_INVAL_DATA`.
-        let (length, cached) = (length as usize, self.inodes.entry(inode).or_default());
+        let length = length as usize;
+        let cached = self.inodes.entry(inode).or_default();
         if cached.modified.replace(modified) != Some(modified) && is_shared {
             cached.pages = None;
         }
@@ -412,7 +414,8 @@ impl Kernel {
             .server
             .request(WRITER, async |vfs, request| vfs.open_directory(request, inode))
             .await?;
-        let (mut names, mut position) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut position = 0;
         let listed = loop {
             let reply = self
                 .server
@@ -443,7 +446,8 @@ impl Kernel {
     }
 
     async fn remove(&mut self, path: &str, is_directory: bool) -> Result<()> {
-        let (name, stat) = (self.name(path).await?, self.find(path).await?);
+        let name = self.name(path).await?;
+        let stat = self.find(path).await?;
         check_same_kind(is_directory, &stat)?;
         self.server.caches.remove_name(&name);
         self.server
@@ -460,7 +464,8 @@ impl Kernel {
         replaces: bool,
         thread: u32,
     ) -> Result<()> {
-        let (old, new) = (self.name(from).await?, self.name(to).await?);
+        let old = self.name(from).await?;
+        let new = self.name(to).await?;
         let source = self.find_optional(&old).await?.ok_or(refusal(ErrorKind::NotFound))?;
         // The target of a rename is always looked up.
         self.server.caches.remove_name(&new);

@@ -207,7 +207,8 @@ fn shrink(mut sequence: Sequence, mut report: String) -> String {
     for length in [16, 4, 1, 1] {
         let mut end = sequence.steps.len();
         while end > 0 {
-            let (mut steps, start) = (sequence.steps.clone(), end.saturating_sub(length));
+            let mut steps = sequence.steps.clone();
+            let start = end.saturating_sub(length);
             steps.drain(start..end);
             keep_if_failing(&mut sequence, steps);
             end = start;

@@ -259,7 +259,8 @@ impl Model {
         (saved.is_unsaved, saved.is_conditional) = (false, false);
         (saved.is_rewrite, saved.rival) = (false, None);
         saved.is_edited = false;
-        let (data, mode) = (saved.data.clone(), saved.mode);
+        let data = saved.data.clone();
+        let mode = saved.mode;
         for link in self.files.iter_mut().filter(|it| it.follows == Some(file)) {
             (link.data, link.mode) = (data.clone(), mode);
         }

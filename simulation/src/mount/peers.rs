@@ -131,7 +131,8 @@ impl Network {
     ) -> Result<T> {
         let endpoint = self.endpoints()[node].clone().ok_or_else(reset)?;
         let activity = Arc::clone(&self.activity);
-        let (runtime, work) = (endpoint.runtime.clone(), handle(endpoint));
+        let runtime = endpoint.runtime.clone();
+        let work = handle(endpoint);
         let task = runtime.spawn(async move {
             let result = work.await;
             activity.report_news();
@@ -251,7 +252,8 @@ async fn serve_piece(endpoint: Endpoint, request: PieceRequest) -> Result<PieceR
     let plan = endpoint.worker.plan_reply(&request)?;
     let mut chunks = Vec::new();
     if let Some(range) = plan.body() {
-        let (span, pinned) = (RangeSpec::Range(range), Some(request.status()));
+        let span = RangeSpec::Range(range);
+        let pinned = Some(request.status());
         let options =
             ReadOptions { span, pinned, origin: request.origin(), ..ReadOptions::default() };
         let reading = endpoint.files.read(&Caller::node(), &request.path, options).await?;

@@ -82,7 +82,8 @@ impl Race {
             simpler.push(Some(smaller));
             let Writer::Mount(node, calls) = writer else { continue };
             for call in 0..calls.len() {
-                let (mut smaller, mut calls) = (round.clone(), calls.clone());
+                let mut smaller = round.clone();
+                let mut calls = calls.clone();
                 calls.remove(call);
                 smaller.writers[index].1 = Writer::Mount(*node, calls);
                 simpler.push(Some(smaller));
@@ -122,13 +123,15 @@ struct Rounds<'a> {
 
 impl Rounds<'_> {
     fn round(&self) -> Round {
-        let (random, node) = (self.random, self.node());
+        let random = self.random;
+        let node = self.node();
         let mut writers = vec![(Moment::Gate(0), Writer::Mount(node, self.program()))];
         if random.below(2) == 0 {
             writers.push((self.moment(), Writer::Mount(1 - node, self.program())));
         }
         for _ in 0..pick(random, &[0, 1, 1, 2]) {
-            let (name, content) = (self.file(), (random.below(5) > 0).then(|| self.content()));
+            let name = self.file();
+            let content = (random.below(5) > 0).then(|| self.content());
             let writer = match random.below(2) {
                 0 => Writer::Client(self.node(), name, content),
                 _ => Writer::Store(name, content),
@@ -176,13 +179,18 @@ impl Rounds<'_> {
     }
 
     fn action(&self) -> Vec<Call> {
-        let (random, file, fd) = (self.random, self.file(), pick(self.random, &LASTING));
+        let random = self.random;
+        let file = self.file();
+        let fd = pick(self.random, &LASTING);
         let create = OFlags::CREATE | OFlags::RDWR;
         let append = create | OFlags::APPEND;
-        let (replace, exclusive) = (create | OFlags::TRUNC, create | OFlags::EXCL);
+        let replace = create | OFlags::TRUNC;
+        let exclusive = create | OFlags::EXCL;
         let flags = pick(random, &[OFlags::RDWR, append, append, replace, replace, exclusive]);
-        let (open, write) = (|fd| Call::Open(fd, file, flags), |fd| self.write(fd));
-        let (replaces, is_by_writer) = (random.below(5) > 0, random.below(2) == 0);
+        let open = |fd| Call::Open(fd, file, flags);
+        let write = |fd| self.write(fd);
+        let replaces = random.below(5) > 0;
+        let is_by_writer = random.below(2) == 0;
         let rename = |from, to| Call::Rename { from, to, replaces, is_by_writer };
         let (directory, other) = pick(random, &[("d", "e"), ("d", "e"), ("e", "d")]);
         match random.below(100) {

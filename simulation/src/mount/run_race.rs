@@ -40,7 +40,8 @@ pub(crate) fn run(race: &Race) -> Checked {
 
 impl Run {
     fn round(&self, round: &Round) -> Checked {
-        let (Round { order, fault, .. }, cluster) = (round, &self.cluster);
+        let Round { order, fault, .. } = round;
+        let cluster = &self.cluster;
         cluster.note(format!("a round: {order:?}, {fault:?}"));
         cluster.clock.advance(Duration::from_millis(1));
         cluster.nodes.iter().for_each(|node| node.keeps_mount.set(round.keeps_mount));
@@ -140,7 +141,8 @@ impl Run {
 
     /// Closes all files, lets both nodes recover, and compares their mounts with the store.
     fn finish(&self) -> Checked {
-        let (cluster, closes) = (&self.cluster, Vec::from_iter((0..DESCRIPTORS).map(Call::Close)));
+        let cluster = &self.cluster;
+        let closes = Vec::from_iter((0..DESCRIPTORS).map(Call::Close));
         let close_all = |node| (Moment::Gate(0), Writer::Mount(node, closes.clone()));
         self.round(&Round::new((0..self.kernels.len()).map(close_all).collect()))?;
         cluster.note("the end".into());
@@ -153,10 +155,11 @@ impl Run {
             for name in FILES {
                 let shown = cluster.run(async { kernel.lock().await.call(Call::Cat(name)).await });
                 let stored = cluster.store.get(name).map(|it| Output::Data(it.0));
-                let (shown, stored) =
-                    (shown.map_err(|it| it.kind()), stored.ok_or(ErrorKind::NotFound));
+                let shown = shown.map_err(|it| it.kind());
+                let stored = stored.ok_or(ErrorKind::NotFound);
                 if shown != stored {
-                    let (shown, stored) = (brief(&shown), brief(&stored));
+                    let shown = brief(&shown);
+                    let stored = brief(&stored);
                     return Err(format!("n{node} shows {shown} at {name}, not {stored}"));
                 }
             }

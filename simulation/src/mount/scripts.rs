@@ -29,10 +29,11 @@ pub(crate) fn sequences() -> Vec<(&'static str, Sequence)> {
     let call = |call| Step::Call(call, None);
     let in_outage = |call| Step::Call(call, Some(Fault::Outage(0)));
     let open = |fd, flags| call(Call::Open(fd, "a", flags));
-    let (other, empty) =
-        (Step::AtStore("a", Some(Content(RECORD, 20))), call(Call::Truncate("a", 0)));
+    let other = Step::AtStore("a", Some(Content(RECORD, 20)));
+    let empty = call(Call::Truncate("a", 0));
     let rewrite = [open(0, OFlags::RDWR | OFlags::TRUNC), call(write(0, 10)), other];
-    let (edit, written) = (open(0, OFlags::RDWR), call(write(0, 10)));
+    let edit = open(0, OFlags::RDWR);
+    let written = call(write(0, 10));
     let unlink = Step::Call(Call::Unlink("a"), Some(Fault::LostResponse(0)));
     let returned = [empty, Step::Evict, open(1, OFlags::RDWR), call(write(1, 10))];
     let sequences = [
@@ -57,8 +58,8 @@ pub(crate) fn races() -> Vec<(&'static str, Race)> {
         vec![write(0, 10), Call::Close(0), write(1, 11)],
     ];
     let link = vec![Call::Open(0, "a", OFlags::RDWR), Call::Link("a", "b")];
-    let (open, long) =
-        (Call::Open(0, "a", OFlags::RDWR), Call::Write(0, None, Content(2 * RECORD, 10)));
+    let open = Call::Open(0, "a", OFlags::RDWR);
+    let long = Call::Write(0, None, Content(2 * RECORD, 10));
     let shorten = on(0, vec![open, long, Call::Sync(0), Call::Resize(0, 2 * RECORD)]);
     let crash = Round { fault: Some(Fault::LostReply(0)), ..on(0, vec![Call::Stat("a")]) };
     let mut races = vec![

@@ -178,7 +178,8 @@ impl Server {
         self.requests.update(|it| it + 2);
         let mut request = Request { thread, user: 0, group: 0, id: RequestId(self.requests.get()) };
         while !self.has_lost_mount.get() {
-            let (vfs, runtime) = (self.vfs(), self.process().runtime.handle().clone());
+            let vfs = self.vfs();
+            let runtime = self.process().runtime.handle().clone();
             let mut work = Box::pin(call(&vfs, request));
             self.is_serving.set(true);
             let served = poll_fn(|context| {
@@ -218,7 +219,8 @@ impl Server {
         name: Name,
         content: Option<Content>,
     ) -> Result<()> {
-        let (path, grant) = (larder_core::Path::new(mount_name(), key(name)), Grant::internal());
+        let path = larder_core::Path::new(mount_name(), key(name));
+        let grant = Grant::internal();
         let change = async move |Endpoint { files, .. }| {
             let Some(content) = content else { return files.remove(&grant, path).await };
             let request = WriteRequest {
@@ -336,7 +338,8 @@ impl Server {
             is_requester_paid: false,
             prices: None,
         };
-        let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
+        let budget = MemoryBudget::new(64 << 20);
+        let metrics = Arc::new(Metrics::new());
         let cache =
             DirectoryOptions { path: self.directory.join("cache"), capacity: ByteSize(64 << 20) };
         let storage = MountedStore::bare(Arc::clone(connection) as _);
@@ -353,7 +356,8 @@ impl Server {
         .expect("the previous process has released the directories");
         let locks = Arc::<LockService>::default();
         if self.network.size > 1 {
-            let (network, connection) = (Arc::clone(&self.network), Arc::clone(connection));
+            let network = Arc::clone(&self.network);
+            let connection = Arc::clone(connection);
             let link = Arc::new(Link { network, connection });
             worker.set_peers(Arc::clone(&link) as _);
             locks.connect(link, self.clock.clone(), Random::new());

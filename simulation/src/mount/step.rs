@@ -159,7 +159,8 @@ impl Content {
 impl Sequence {
     /// Returns a sequence on two nodes, of which the second edits files in place.
     pub(crate) fn with_edits(seed: u64) -> Self {
-        let (mut sequence, random) = (Self::draw(seed), &Random::seeded(!seed));
+        let mut sequence = Self::draw(seed);
+        let random = &Random::seeded(!seed);
         sequence.settings.nodes = 2;
         for _ in 0..STEPS / 3 {
             let content = Content(8 + pick(random, &LENGTHS), random.next());
@@ -222,9 +223,12 @@ impl Steps<'_> {
     }
 
     fn call(&self) -> Call {
-        let (random, file) = (self.random, self.file());
-        let (fd, length) = (random.below(DESCRIPTORS as u64) as usize, pick(random, &LENGTHS));
-        let (create, write) = (OFlags::CREATE | OFlags::RDWR, OFlags::RDWR);
+        let random = self.random;
+        let file = self.file();
+        let fd = random.below(DESCRIPTORS as u64) as usize;
+        let length = pick(random, &LENGTHS);
+        let create = OFlags::CREATE | OFlags::RDWR;
+        let write = OFlags::RDWR;
         let flags = [
             OFlags::RDONLY,
             OFlags::RDONLY,
@@ -233,7 +237,8 @@ impl Steps<'_> {
             create | OFlags::TRUNC,
             create | OFlags::EXCL,
         ];
-        let (replaces, is_by_writer) = (random.below(5) > 0, random.below(2) == 0);
+        let replaces = random.below(5) > 0;
+        let is_by_writer = random.below(2) == 0;
         match random.below(100) {
             0..24 => Call::Open(fd, file, pick(random, &flags)),
             24..36 => Call::Close(fd),

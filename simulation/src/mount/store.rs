@@ -211,7 +211,9 @@ impl Connection {
 
     /// Adds a request to the trace and the ledger.
     fn record(&self, what: Request<'_>, error: Option<ErrorKind>, fault: Option<Fault>) {
-        let (node, store, mut state) = (self.node, &self.store, self.store.lock());
+        let node = self.node;
+        let store = &self.store;
+        let mut state = self.store.lock();
         if what.change().is_some() || fault.is_some() || state.schedule.is_holding {
             let line = format!("    n{node} {what} {error:?} {fault:?}");
             state.trace.push(line.replace("None", ""));
@@ -301,7 +303,8 @@ impl UnderStorage for Connection {
     }
 
     async fn write(&self, key: &Key, mut file: NewFile<'_>) -> Result<FileStatus> {
-        let (what, store) = (Request::Put(key), &self.store);
+        let what = Request::Put(key);
+        let store = &self.store;
         let chunks: Vec<_> = file.body.try_collect().await?;
         file.body = Box::pin(futures::stream::iter(chunks.into_iter().map(Ok)));
         let write = async move {

@@ -180,7 +180,8 @@ impl Run {
     }
 
     fn call(&mut self, call: Call) -> Checked {
-        let (expected, actual) = (self.model.apply(call), self.perform(call));
+        let expected = self.model.apply(call);
+        let actual = self.perform(call);
         self.compare(call, &expected, actual)
     }
 
@@ -386,8 +387,8 @@ impl Run {
         }
         self.model.replace(name, data.clone(), Some(MODE));
         let Some(file) = file else { return Ok(()) };
-        let (has_digests, lost) =
-            (self.cluster.store.settings.has_digests, &mut self.model.files[file]);
+        let has_digests = self.cluster.store.settings.has_digests;
+        let lost = &mut self.model.files[file];
         (lost.former_name, lost.may_return) = (Some(name), has_digests && lost.data.is_empty());
         // In a cluster, appends to an empty file continue the one that replaces it.
         let is_log = self.model.is_shared && lost.is_unsaved && !lost.is_edited && !had_bytes;
@@ -431,8 +432,8 @@ impl Run {
             self.model.descriptors[*fd].is_some_and(|it| it.file == file && it.is_writable)
         };
         let fd = (0..DESCRIPTORS).find(is_writer).expect("an unsaved file has a writer");
-        let (is_free, closed) =
-            (!self.model.names.contains_key(name), self.perform(Call::Close(fd)));
+        let is_free = !self.model.names.contains_key(name);
+        let closed = self.perform(Call::Close(fd));
         self.model.descriptors[fd] = None;
         let File { data, began_empty, .. } = self.model.files[file].clone();
         let creates = is_free && !self.cluster.nodes[0].is_shared();

@@ -21,8 +21,8 @@ impl Run {
             (0..DESCRIPTORS).filter(|fd| self.model.descriptors[*fd].is_some()).collect::<Vec<_>>()
         {
             self.call(Call::Read(fd))?;
-            let (file, inode) =
-                (self.model.file_of(fd), self.kernel.descriptors[fd].map_or(0, |it| it.0));
+            let file = self.model.file_of(fd);
+            let inode = self.kernel.descriptors[fd].map_or(0, |it| it.0);
             inodes.extend((!self.model.files[file].may_return).then_some((file, inode)));
         }
         for (name, node) in
