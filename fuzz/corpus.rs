@@ -8,7 +8,8 @@ use std::{fs, panic, path::Path};
 /// would leave the fuzzer outside the code that matters.
 pub(super) fn replay(target: &str, harness: fn(&[u8]) -> bool) {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target);
-    let (mut valid, mut failed) = (0, Vec::new());
+    let mut valid = 0;
+    let mut failed = Vec::new();
     for entry in fs::read_dir(corpus).expect("the target has a corpus") {
         let entry = entry.expect("the corpus is readable");
         let name = entry.file_name().to_string_lossy().into_owned();

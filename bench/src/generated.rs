@@ -75,7 +75,8 @@ impl FileSet {
 
     /// Returns the number of the first file whose key is not below `key`.
     fn position(&self, key: &str) -> u64 {
-        let (mut low, mut high) = (0, self.files);
+        let mut low = 0;
+        let mut high = self.files;
         while low < high {
             let middle = low.midpoint(high);
             (low, high) = if *self.key(middle) < *key { (middle + 1, high) } else { (low, middle) };

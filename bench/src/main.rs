@@ -253,7 +253,8 @@ fn run(arguments: &Arguments) -> Result<bool> {
         return policy::advise(trace, *segments, arguments.json.as_deref());
     }
     let plan = plan(arguments)?;
-    let (mut rows, mut missing) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut missing = Vec::new();
     for (what, measure) in BENCHES {
         if arguments.what == what
             || (arguments.what == Benchmark::All && !NOT_IN_ALL.contains(&what))

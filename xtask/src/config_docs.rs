@@ -25,7 +25,8 @@ pub(crate) fn write(root: &Path) -> Result<bool> {
 
 /// Returns whether all pages are up to date, and prints the first differing line of the others.
 pub(crate) fn check(root: &Path) -> Result<bool> {
-    let (larder, mut is_current) = (build(root)?, true);
+    let larder = build(root)?;
+    let mut is_current = true;
     for (page, arguments) in PAGES {
         let found = fs::read_to_string(root.join(page)).unwrap_or_default();
         match drift(&generated(&larder, arguments)?, &found) {

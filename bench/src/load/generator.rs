@@ -64,7 +64,8 @@ impl Load<'_> {
         }
         let start = clock.elapsed();
         let parts: Vec<Result<LoadResult>> = thread::scope(|scope| {
-            let (next, clock) = (&next, &clock);
+            let next = &next;
+            let clock = &clock;
             let drive = |connection| move || self.drive(connection, next, (clock, start));
             let threads: Vec<_> =
                 open.into_iter().map(|connection| scope.spawn(drive(connection))).collect();
@@ -136,7 +137,8 @@ pub fn quantile(values: &[Duration], share: f64) -> Duration {
         reason = "not negative, and at most the last position"
     )]
     let below = position as usize;
-    let (low, high) = (values[below], values[(below + 1).min(last)]);
+    let low = values[below];
+    let high = values[(below + 1).min(last)];
     low + (high - low).mul_f64(position.fract())
 }
 

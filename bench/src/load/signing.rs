@@ -41,7 +41,8 @@ impl S3Credentials {
 
     fn parse(text: &str) -> Option<Self> {
         let profile = text.lines().map(str::trim).skip_while(|line| *line != "[default]").skip(1);
-        let (mut access, mut secret) = (None, None);
+        let mut access = None;
+        let mut secret = None;
         for line in profile.take_while(|line| !line.starts_with('[')) {
             let Some((name, value)) = line.split_once('=') else { continue };
             match name.trim() {
@@ -83,7 +84,8 @@ impl Signer {
     pub fn get_range(&self, path: &str, range: ByteRange) -> Result<PreparedRequest> {
         let mut bytes = self.sign(&Method::GET, path, &[])?;
         bytes.truncate(bytes.len() - 2);
-        let (first, last) = (range.start, range.end - 1);
+        let first = range.start;
+        let last = range.end - 1;
         bytes.extend_from_slice(format!("Range: bytes={first}-{last}\r\n\r\n").as_bytes());
         Ok(PreparedRequest { bytes, expected_length: Some(range.length()) })
     }

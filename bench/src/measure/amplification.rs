@@ -78,7 +78,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     let store = RemoteStore::start(plan, folder.path(), &files)?;
     let mount = folder.path().join("mount");
-    let (home, fuse) = (folder.path().join("near"), Some(mount.clone()));
+    let home = folder.path().join("near");
+    let fuse = Some(mount.clone());
     let front = CacheOptions { folder: home, fuse, memory_group: None };
     let larder = store.start_cache(plan, front)?;
     let setup = Setup { larder, store, files, mount: mount.join(MOUNT) };

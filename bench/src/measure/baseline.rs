@@ -116,8 +116,10 @@ impl Side {
 
     /// Repeats a read for one round, and returns the server's CPU microseconds for each.
     fn cost(&self, plan: &Plan, read: MountRead) -> Result<f64> {
-        let (mut reads, mut buffer) = (0_u32, vec![0; 1 << 20]);
-        let (clock, before) = (Clock::system(), cpu_seconds(self.larder.server.pid())?);
+        let mut reads = 0_u32;
+        let mut buffer = vec![0; 1 << 20];
+        let clock = Clock::system();
+        let before = cpu_seconds(self.larder.server.pid())?;
         while clock.elapsed() < plan.load_time() {
             self.read(read, u64::from(reads) * STRIDE % read.count(), &mut buffer)?;
             reads += 1;

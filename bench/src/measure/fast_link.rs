@@ -105,7 +105,8 @@ impl ColdReads<'_> {
     /// does not wait for the disk, so pages may be dropped.
     fn through_larder(&self, front_end: FrontEnd) -> Result<(Cost, f64)> {
         let folder = self.plan.scratch_folder()?;
-        let (home, mount) = (folder.path().join("larder"), folder.path().join("mount"));
+        let home = folder.path().join("larder");
+        let mount = folder.path().join("mount");
         let options = CacheOptions { folder: home, fuse: Some(mount.clone()), memory_group: None };
         let larder = self.store.start_cache(self.plan, options)?;
         let pid = larder.server.pid();
@@ -141,10 +142,12 @@ impl ColdReads<'_> {
     fn time(&self, pid: u32, read: impl FnOnce() -> Result<()>) -> Result<Cost> {
         rustix::fs::sync();
         get(&self.store.direct, BUCKET, |_| ())?;
-        let (mut scratch, block) = (tempfile::tempfile_in(&self.plan.scratch)?, vec![1; BLOCK]);
+        let mut scratch = tempfile::tempfile_in(&self.plan.scratch)?;
+        let block = vec![1; BLOCK];
         (0..TOUCHED_BLOCKS).try_for_each(|_| scratch.write_all(&block))?;
         drop(scratch);
-        let (before, clock) = (cpu_seconds(pid)?, Clock::system());
+        let before = cpu_seconds(pid)?;
+        let clock = Clock::system();
         read()?;
         Ok(Cost { seconds: clock.elapsed().as_secs_f64(), cpu_seconds: cpu_seconds(pid)? - before })
     }
@@ -158,6 +161,7 @@ fn get(signer: &Signer, bucket: &str, sink: impl FnMut(&[u8])) -> Result<()> {
 }
 
 fn read_file(path: &Path) -> Result<()> {
-    let (mut file, mut block) = (File::open(path)?, vec![0; BLOCK]);
+    let mut file = File::open(path)?;
+    let mut block = vec![0; BLOCK];
     Ok((0..SIZE).step_by(BLOCK).try_for_each(|_| file.read_exact(&mut block))?)
 }

@@ -41,7 +41,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     store.proxy.set_pace(&DISTANT)?;
     let on_build = |program: &Path| {
         let home = plan.scratch_folder()?;
-        let (folder, mount) = (home.path().join("larder"), home.path().join("mount"));
+        let folder = home.path().join("larder");
+        let mount = home.path().join("mount");
         let options = CacheOptions { folder, fuse: Some(mount.clone()), memory_group: None };
         let _larder = store.start_build(program, options, &LaunchOptions::default())?;
         run(&store, &mount.join(MOUNT), "inf")

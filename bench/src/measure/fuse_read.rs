@@ -52,7 +52,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         Effort::Full => 1 << 30,
     };
     let folder = plan.scratch_folder()?;
-    let (files, mount) = (folder.path().join("files"), folder.path().join("mount"));
+    let files = folder.path().join("files");
+    let mount = folder.path().join("mount");
     std::fs::create_dir_all(&files)?;
     write_random(&files.join("file"), size, 7)?;
     write_random(&files.join("other"), size, 8)?;
@@ -95,7 +96,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     for (case, figure, measure) in
         [("1 MiB", "MB / s", speed as fn(_, _) -> _), ("4 KiB", "reads / s", rate)]
     {
-        let (case, goal) = (format!("{case}, both by O_DIRECT"), Some(Bound::AtLeast(0.9)));
+        let case = format!("{case}, both by O_DIRECT");
+        let goal = Some(Bound::AtLeast(0.9));
         let mut row = Row { bench: "fuse-read", case, figure, goal, ..Row::default() };
         for _ in 0..plan.rounds() {
             row.larder.push(measure(&direct[0], size)?);
@@ -216,7 +218,8 @@ fn warm(mounted: &File, original: &File, size: u64) -> Result<()> {
 
 /// Verifies that the mounted file has the same content as the original.
 fn verify(mounted: &File, original: &File, size: u64) -> Result<()> {
-    let (mut ours, mut theirs) = (vec![0; SEQUENTIAL_READ], vec![0; SEQUENTIAL_READ]);
+    let mut ours = vec![0; SEQUENTIAL_READ];
+    let mut theirs = vec![0; SEQUENTIAL_READ];
     let mut offset = 0;
     while offset < size {
         mounted.read_exact_at(&mut ours, offset)?;
@@ -262,7 +265,8 @@ fn read_all(file: &File, size: u64) -> Result<Duration> {
 }
 
 fn read_randomly(file: &File, size: u64) -> Result<Duration> {
-    let (clock, random) = (Clock::system(), Random::seeded(42));
+    let clock = Clock::system();
+    let random = Random::seeded(42);
     let mut buffer = Vec::new();
     let buffer = aligned(&mut buffer, RANDOM_READ);
     let pages = size / RANDOM_READ as u64;

@@ -43,12 +43,14 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     cases
         .into_iter()
         .map(|(what, count, name, work)| {
-            let (mut larder, mut reference) = (Vec::new(), Vec::new());
+            let mut larder = Vec::new();
+            let mut reference = Vec::new();
             for _ in 0..plan.rounds() {
                 larder.push(micros_per_item(plan, 10 * count, name, work)?);
                 reference.push(micros_per_item(plan, count, name, work)?);
             }
-            let (case, bound) = (format!("{} {what}", 10 * count), Some(Bound::AtMost(2.0)));
+            let case = format!("{} {what}", 10 * count);
+            let bound = Some(Bound::AtMost(2.0));
             Ok(Row {
                 bench: "growth",
                 case,
@@ -83,10 +85,9 @@ fn micros_per_item(plan: &Plan, count: u64, name: Name, work: Work) -> Result<f6
         format!("--mount=written={}", settings.mount.1),
         "--writable=written".into(),
     ];
-    let (larder, clock) = (
-        Larder::start_with(&settings, &LaunchOptions { arguments, ..LaunchOptions::default() })?,
-        Clock::system(),
-    );
+    let larder =
+        Larder::start_with(&settings, &LaunchOptions { arguments, ..LaunchOptions::default() })?;
+    let clock = Clock::system();
     work(&larder, &mount.join("bench"), count)?;
     Ok(clock.elapsed().as_secs_f64() * 1e6 / count as f64)
 }

@@ -71,7 +71,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
             rows.push(row(&case, "CPU s", [&results[0].1, &theirs.1], Bound::AtMost(0.5)));
         }
     }
-    let (two, one) = (setup.nodes(plan, 2, FEW)?, setup.nodes(plan, 1, FEW)?);
+    let two = setup.nodes(plan, 2, FEW)?;
+    let one = setup.nodes(plan, 1, FEW)?;
     let results = setup.rounds(SMALL, &[CopyTool::Larder(&two), CopyTool::Larder(&one)], 1)?;
     let case = format!("two nodes vs one, {FEW} requests each");
     rows.push(row(&case, "files / s", [&results[0].0, &results[1].0], Bound::AtLeast(1.9)));
@@ -79,7 +80,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 }
 
 fn row(case: &str, figure: &'static str, sides: [&Vec<f64>; 2], goal: Bound) -> Row {
-    let ([larder, reference], case) = (sides.map(Vec::clone), case.to_owned());
+    let [larder, reference] = sides.map(Vec::clone);
+    let case = case.to_owned();
     Row { bench: "jobs", case, figure, larder, reference, bound: None, goal: Some(goal) }
 }
 
@@ -108,7 +110,8 @@ impl Setup {
     }
 
     fn nodes(&self, plan: &Plan, count: usize, requests: u32) -> Result<Vec<Larder>> {
-        let (mut nodes, first) = (Vec::new(), free_address()?);
+        let mut nodes = Vec::new();
+        let first = free_address()?;
         for number in 0..count {
             let listen = if number == 0 { first } else { free_address()? };
             let mut config = format!("cluster = {{ listen = '{listen}', join = ['{first}'] }}\n");
@@ -122,7 +125,8 @@ impl Setup {
             let folder = self.folder.join(format!("node-{}", listen.port()));
             let file = folder.with_extension("toml");
             fs::write(&file, config)?;
-            let (mount, store) = (("old", format!("s3://{BUCKET}")), Some(self.store(0)));
+            let mount = ("old", format!("s3://{BUCKET}"));
+            let store = Some(self.store(0));
             let settings = Settings {
                 program: &plan.larder,
                 folder,
@@ -149,7 +153,8 @@ impl Setup {
         tools: &[CopyTool<'_>],
         rounds: usize,
     ) -> Result<Vec<(Vec<f64>, Vec<f64>)>> {
-        let (mut results, clock) = (vec![(Vec::new(), Vec::new()); tools.len()], Clock::system());
+        let mut results = vec![(Vec::new(), Vec::new()); tools.len()];
+        let clock = Clock::system();
         let [old, new] = [0, 1].map(|side| self.stores[side].1.bucket(BUCKET).join(set.name()));
         for turn in 0..rounds * tools.len() {
             let at = (turn + turn / tools.len()) % tools.len();
@@ -159,7 +164,8 @@ impl Setup {
                 own.chain([cpu_seconds_of_children()]).sum()
             };
             rustix::fs::sync();
-            let (began, before) = (clock.elapsed(), cpu()?);
+            let began = clock.elapsed();
+            let before = cpu()?;
             self.copy(tools[at], set)?;
             results[at].0.push(set.count as f64 / (clock.elapsed() - began).as_secs_f64());
             results[at].1.push(cpu()? - before);
@@ -202,7 +208,8 @@ impl Setup {
     }
 
     fn s5cmd(&self, side: usize, from: &str, to: &str) -> Result<()> {
-        let (mut command, store) = (Command::new("s5cmd"), self.store(side));
+        let mut command = Command::new("s5cmd");
+        let store = self.store(side);
         isolate(&mut command, Some(&store));
         let endpoint = format!("--endpoint-url=http://{}", store.address);
         run(command.args([&endpoint, "--log=error", "--numworkers=256", "cp", from, to]))

@@ -152,7 +152,8 @@ fn read_slowly(larder: &Larder, original: &Path, share: u64) -> Result<u64> {
             };
             readers.spawn(reader.run());
         }
-        let (mut served, mut reported) = (0, 0);
+        let mut served = 0;
+        let mut reported = 0;
         while let Some(result) = readers.join_next().await {
             match result? {
                 Ok(()) => served += 1,

@@ -226,7 +226,8 @@ fn warm(origin: &Origin, sets: &[FileSet]) -> Result<()> {
             .map(|path| signer.get(&format!("/{}/case{number}/{path}", origin.bucket), set.size))
             .collect();
         let requests = requests?;
-        let (address, until) = (origin.store.address, Until::Once);
+        let address = origin.store.address;
+        let until = Until::Once;
         Load { address, requests: &requests, connections: 2, until }.run()?;
     }
     Ok(())

@@ -60,7 +60,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let originals = folder.path().join("files");
     write_files(&originals, plan.rounds())?;
     let store = RemoteStore::start(plan, folder.path(), &originals)?;
-    let (home, fuse) = (folder.path().join("near"), folder.path().join("mount"));
+    let home = folder.path().join("near");
+    let fuse = folder.path().join("mount");
     let front = CacheOptions { folder: home, fuse: Some(fuse.clone()), memory_group: None };
     let larder = store.start_cache(plan, front)?;
     let s3fs = S3fs::start(&store.direct, BUCKET, folder.path())?;
@@ -142,7 +143,8 @@ fn look_up(root: &Path, round: usize) -> Result<u64> {
 }
 
 fn read_in_order(root: &Path, _round: usize) -> Result<u64> {
-    let (file, mut buffer) = (open_direct(&root.join("big"))?, vec![0; 1 << 20]);
+    let file = open_direct(&root.join("big"))?;
+    let mut buffer = vec![0; 1 << 20];
     for _ in 0..PASSES {
         for at in 0..BIG >> 20 {
             file.read_exact_at(&mut buffer, at << 20)?;
@@ -164,8 +166,9 @@ fn read_concurrently(root: &Path, round: usize) -> Result<u64> {
 }
 
 fn read_at_random(root: &Path, seed: usize, reads: u64) -> Result<u64> {
-    let (file, random, mut buffer) =
-        (open_direct(&root.join("big"))?, Random::seeded(seed as u64), [0; 4 << 10]);
+    let file = open_direct(&root.join("big"))?;
+    let random = Random::seeded(seed as u64);
+    let mut buffer = [0; 4 << 10];
     for _ in 0..reads {
         file.read_exact_at(&mut buffer, random.below(BIG / LENGTH) * LENGTH)?;
     }

@@ -20,7 +20,8 @@ const SETS: [FileSet; 2] =
 
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
-    let (one, other) = (plan.scratch_folder()?, plan.scratch_folder()?);
+    let one = plan.scratch_folder()?;
+    let other = plan.scratch_folder()?;
     let root = one.path().join("files");
     for set in SETS {
         set.write(&root)?;

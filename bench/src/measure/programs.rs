@@ -57,14 +57,17 @@ const CASES: [(&str, Workload, Option<Limits>); 7] = [
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     CLIENTS.ensure_installed()?;
     let scratch = plan.scratch_folder()?;
-    let (folder, archive) = (scratch.path(), scratch.path().join("tree.tar"));
+    let folder = scratch.path();
+    let archive = scratch.path().join("tree.tar");
     CLIENTS.run::<f64>("programs.py", &[&"make_tree", &folder.join("tree")], None)?;
     let packed =
         Command::new("tar").args(["-cf", "tree.tar", "tree"]).current_dir(folder).status()?;
     ensure!(packed.success(), "tar failed");
     let minio = Minio::start(&folder.join("store"), BUCKET)?;
     let store = Store { address: minio.s3.address, keys: minio.s3.keys.clone() };
-    let (mut sides, mut nodes, mut peer) = (Vec::new(), Vec::new(), None);
+    let mut sides = Vec::new();
+    let mut nodes = Vec::new();
+    let mut peer = None;
     let variants = [CLUSTERED, OLD_KERNEL].map(|name| (name.into(), &*plan.larder));
     for (at, (name, program)) in plan.builds().chain(variants).enumerate() {
         let mut options = LaunchOptions::writable("lake");
@@ -149,7 +152,8 @@ impl Workload {
 
     /// Returns the milliseconds of one round on one side.
     fn run(self, (name, root): &(String, PathBuf), round: usize, archive: &Path) -> Result<f64> {
-        let (tree, large) = (root.join(format!("tree-{round}")), root.join("large"));
+        let tree = root.join(format!("tree-{round}"));
+        let large = root.join("large");
         if matches!(self, Self::Save) && round > 0 {
             fs::remove_file(&large)?;
         }

@@ -56,7 +56,8 @@ struct Block([u8; BLOCK]);
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let folder = plan.scratch_folder()?;
-    let (files, fuse) = (folder.path().join("files"), folder.path().join("mount"));
+    let files = folder.path().join("files");
+    let fuse = folder.path().join("mount");
     fs::create_dir_all(&files)?;
     write_random(&files.join("large"), FILE_BYTES, 1)?;
     write_random(&files.join("small"), BLOCK as u64, 2)?;
@@ -134,9 +135,13 @@ fn observe(
     originals: &Path,
     (event, broken_max): (Event, usize),
 ) -> Result<(Duration, Duration)> {
-    let (large, small) = (fs::read(originals.join("large"))?, fs::read(originals.join("small"))?);
-    let (address, get) = (larder.s3.address, larder.s3.get("/data/small", BLOCK as u64)?);
-    let (random, mut block, mut broken) = (Random::new(), Block([0; BLOCK]), 0);
+    let large = fs::read(originals.join("large"))?;
+    let small = fs::read(originals.join("small"))?;
+    let address = larder.s3.address;
+    let get = larder.s3.get("/data/small", BLOCK as u64)?;
+    let random = Random::new();
+    let mut block = Block([0; BLOCK]);
+    let mut broken = 0;
     let read = || {
         let offset = random.next() as usize % (large.len() / BLOCK) * BLOCK;
         file.read_exact_at(&mut block.0, offset as u64)?;
@@ -173,7 +178,8 @@ fn longest(
     interval: Duration,
     is_done: &AtomicBool,
 ) -> Result<Duration> {
-    let (clock, mut longest) = (Clock::system(), Duration::ZERO);
+    let clock = Clock::system();
+    let mut longest = Duration::ZERO;
     while !is_done.load(Ordering::Relaxed) {
         let start = clock.elapsed();
         step()?;

@@ -95,7 +95,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         run(name, &requests, (Some(floor), Some(goal)))?;
     }
     for (set, goal) in SHUFFLED {
-        let (mut requests, random) = (presign(&larder.s3, set)?, Random::seeded(set.size));
+        let mut requests = presign(&larder.s3, set)?;
+        let random = Random::seeded(set.size);
         verify(larder.s3.address, &requests, (&bucket, set))?;
         requests.sort_by_cached_key(|_| random.next());
         let name = format!("{} files of {}, presigned, in random order", set.count, set.name());
@@ -115,7 +116,8 @@ pub(super) fn compare(
     (floor, goal): (Option<f64>, Option<f64>),
 ) -> Result<Vec<Row>> {
     let row = |figure| Row { bench, case: case.to_owned(), figure, ..Row::default() };
-    let (bound, goal) = (floor.map(Bound::AtLeast), goal.map(Bound::AtLeast));
+    let bound = floor.map(Bound::AtLeast);
+    let goal = goal.map(Bound::AtLeast);
     let mut requests = Row { bound, goal, ..row("requests / CPU s") };
     let mut gigabytes = row("GB / CPU s");
     let mut rate = row("requests / s");
@@ -148,7 +150,8 @@ pub(super) fn run_load(plan: &Plan, side: Side<'_>) -> Result<(LoadResult, f64, 
     };
     // Warm up right before measuring: the kernel reclaims page cache, and CPU frequencies vary.
     load(plan.warm_time()).run()?;
-    let (before, client_before) = (cpu_seconds(side.pid)?, cpu_seconds(std::process::id())?);
+    let before = cpu_seconds(side.pid)?;
+    let client_before = cpu_seconds(std::process::id())?;
     let outcome = load(plan.load_time()).run()?;
     let cpu = cpu_seconds(side.pid)? - before;
     if cpu < 0.1 {

@@ -47,7 +47,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let tree = Tree { root: folder.path().join("files"), count };
     tree.write()?;
     let row = |figure| Row { bench: "small-files", case: tree.name(), figure, ..Row::default() };
-    let (bound, goal) = (Some(Bound::AtLeast(RATE_FLOOR)), Some(Bound::AtLeast(RATE_GOAL)));
+    let bound = Some(Bound::AtLeast(RATE_FLOOR));
+    let goal = Some(Bound::AtLeast(RATE_GOAL));
     let mut rate = Row { bound, goal, ..row("files / s") };
     let mut cpu = row("CPU s");
     for round in 0..rounds {
@@ -125,7 +126,8 @@ struct Tree {
 
 impl Tree {
     fn name(&self) -> String {
-        let (least, most) = (LENGTH_MIN >> 10, (LENGTH_MIN + LENGTH_SPREAD) >> 10);
+        let least = LENGTH_MIN >> 10;
+        let most = (LENGTH_MIN + LENGTH_SPREAD) >> 10;
         format!("{} files of {least} to {most} KiB", self.count)
     }
 

@@ -41,7 +41,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let peak = status
         .lines()
         .filter_map(|it| it.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
-    let (reference, bound) = (timed(format!("ls -r /{BUCKET}"))?, Some(Bound::AtMost(3.0)));
+    let reference = timed(format!("ls -r /{BUCKET}"))?;
+    let bound = Some(Bound::AtMost(3.0));
     let against = |row| Row { reference: reference.clone(), bound, ..row };
     Ok(vec![
         against(row("create", "seconds", created)),

@@ -64,7 +64,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 }
 
 fn path(number: u64) -> Result<Path> {
-    let (directory, name) = (number / DIRECTORY, number % DIRECTORY);
+    let directory = number / DIRECTORY;
+    let name = number % DIRECTORY;
     let key = format!("warehouse/events/day={directory:04}/part-{name:05}.parquet");
     Ok(Path::new(MountName::new("bench")?, Key::new(&key)?))
 }
@@ -82,7 +83,8 @@ fn metadata_record(number: u64) -> MetadataEntry {
         attributes: Some(Box::new(attributes)),
         execute_bits: 0,
     };
-    let (fact, checked) = (PathState::Present(status), UnixMillis(1_700_000_000_000));
+    let fact = PathState::Present(status);
+    let checked = UnixMillis(1_700_000_000_000);
     MetadataEntry { state: fact, checked_at: checked, is_leaf: true, needs_revalidation: false }
 }
 

@@ -85,7 +85,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     let store = RemoteStore::start(plan, folder.path(), &originals)?;
     let mount = folder.path().join("mount");
-    let (home, fuse) = (folder.path().join("near"), Some(mount.clone()));
+    let home = folder.path().join("near");
+    let fuse = Some(mount.clone());
     let larder =
         store.start_cache(plan, CacheOptions { folder: home, fuse, memory_group: None })?;
     store.proxy.set_pace(&REMOTE)?;
@@ -93,7 +94,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     for (number, case) in CASES.iter().enumerate() {
         let ranges = case.reads(reads);
         let row = |figure, bound| {
-            let (bound, case) = (Some(bound), case.name.into());
+            let bound = Some(bound);
+            let case = case.name.into();
             Row { bench: "steps", case, figure, bound, ..Row::default() }
         };
         let mut rate = row("reads / s", Bound::AtLeast(RATE_FLOOR));

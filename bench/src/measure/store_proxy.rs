@@ -73,7 +73,8 @@ fn load(proxy: &StoreProxy, set: FileSet) -> Result<LoadResult> {
     let signer = Signer { address: proxy.listen, keys };
     let requests: Result<Vec<PreparedRequest>> =
         set.paths().map(|path| signer.get(&format!("/{path}"), set.size)).collect();
-    let (address, until) = (proxy.listen, Until::Once);
+    let address = proxy.listen;
+    let until = Until::Once;
     Load { address, requests: &requests?, connections: 1, until }.run()
 }
 

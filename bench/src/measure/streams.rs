@@ -69,7 +69,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 /// Reads one object once.
 fn get(signer: &Signer, bucket: &str, path: &str) -> Result<LoadResult> {
     let requests = [signer.get(&format!("/{bucket}/{path}"), SIZE)?];
-    let (address, until) = (signer.address, Until::Once);
+    let address = signer.address;
+    let until = Until::Once;
     let outcome = Load { address, requests: &requests, connections: 1, until }.run()?;
     if outcome.bytes != SIZE {
         bail!("received {} of {SIZE} bytes", outcome.bytes);

@@ -34,7 +34,8 @@ const JOBS: [(&str, &str, &str); 4] = [
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let scratch = plan.scratch_folder()?;
-    let (folder, tree) = (scratch.path(), scratch.path().join("tree"));
+    let folder = scratch.path();
+    let tree = scratch.path().join("tree");
     FILES.write(&tree)?;
     let gateway = Gateway::start(&folder.join("store"))?;
     let buckets = ["ours", "theirs"].map(|name| gateway.bucket(name));
@@ -55,8 +56,9 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (name, script, copy) in JOBS {
         let run = |mount: &str, bucket: &Path| {
-            let (clock, before, mut shell) =
-                (Clock::system(), proxy.traffic()?.requests, Command::new("sh"));
+            let clock = Clock::system();
+            let before = proxy.traffic()?.requests;
+            let mut shell = Command::new("sh");
             shell.args(["-c", script]).env("TREE", &tree).current_dir(folder.join(mount));
             ensure!(shell.status()?.success(), "{name} failed in {mount}");
             let seconds = clock.elapsed().as_secs_f64();
@@ -68,13 +70,16 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
             );
             Ok([seconds, (proxy.traffic()?.requests - before) as f64 / FILES.count as f64])
         };
-        let (ours, theirs) = (run("mount/ours", &buckets[0])?, run("rclone", &buckets[1])?);
+        let ours = run("mount/ours", &buckets[0])?;
+        let theirs = run("rclone", &buckets[1])?;
         for (at, (figure, goal)) in
             [("seconds", Some(Bound::AtMost(1.5))), ("requests / file", None)]
                 .into_iter()
                 .enumerate()
         {
-            let (case, larder, reference) = (name.to_owned(), vec![ours[at]], vec![theirs[at]]);
+            let case = name.to_owned();
+            let larder = vec![ours[at]];
+            let reference = vec![theirs[at]];
             rows.push(Row { bench: "trees", case, figure, larder, reference, bound: None, goal });
         }
     }

@@ -42,7 +42,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     let store = RemoteStore::start(plan, folder.path(), &originals)?;
     let mount = folder.path().join("mount");
-    let (home, fuse) = (folder.path().join("near"), Some(mount.clone()));
+    let home = folder.path().join("near");
+    let fuse = Some(mount.clone());
     let larder =
         store.start_cache(plan, CacheOptions { folder: home, fuse, memory_group: None })?;
     store.proxy.set_pace(&REMOTE)?;
@@ -52,7 +53,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let mut requests =
         Row { bound: Some(Bound::AtMost(REQUESTS_CEILING)), ..row("store requests / file") };
     for round in 0..ROUNDS {
-        let (directory, copied) = (round.to_string(), folder.path().join("copy"));
+        let directory = round.to_string();
+        let copied = folder.path().join("copy");
         for turn in 0..2 {
             if (round + turn) % 2 == 0 {
                 store.proxy.reset()?;

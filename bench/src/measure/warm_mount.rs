@@ -54,14 +54,16 @@ enum Kind {
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     CLIENTS.ensure_installed()?;
     let folder = plan.scratch_folder()?;
-    let (files, mount) = (folder.path().join("files"), folder.path().join("mount"));
+    let files = folder.path().join("files");
+    let mount = folder.path().join("mount");
     SMALL.iter().try_for_each(|(set, _)| set.write(&files))?;
     write_random(&files.join(LARGE), LARGE_MIB << 20, 7)?;
     let mut store = RemoteStore::start(plan, folder.path(), &files)?;
     store.bypass_proxy();
     let home = folder.path().join("near");
     let options = CacheOptions { folder: home, fuse: Some(mount.clone()), memory_group: None };
-    let (larder, root) = (store.start_cache(plan, options)?, mount.join(IMMUTABLE));
+    let larder = store.start_cache(plan, options)?;
+    let root = mount.join(IMMUTABLE);
     let arguments = [IMMUTABLE, &format!("s3://{BUCKET}"), "--set", "freshness=immutable"];
     let added = larder.command().args(["mount", "add"]).args(arguments).output()?;
     ensure!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
@@ -115,7 +117,8 @@ fn compare(
 /// Returns the microseconds for each file, in a second pass over them.
 fn read_small(side: Side<'_>, set: FileSet) -> Result<f64> {
     let limit = if side.kind == Kind::Peer { PEER_WARM_UP_SECONDS } else { "inf" };
-    let (count, size) = (set.count.to_string(), set.size.to_string());
+    let count = set.count.to_string();
+    let size = set.size.to_string();
     rustix::fs::sync();
     CLIENTS.run("shuffled.py", &[&side.root.join(set.name()), &count, &size, &limit], None)
 }
@@ -126,7 +129,9 @@ fn read_small(side: Side<'_>, set: FileSet) -> Result<f64> {
 fn read_large(plan: &Plan, side: Side<'_>) -> Result<f64> {
     let mut block = vec![0; 1 << 20];
     let mut repeat = |time| {
-        let (clock, mut busy, mut mebibytes) = (Clock::system(), Duration::ZERO, 0);
+        let clock = Clock::system();
+        let mut busy = Duration::ZERO;
+        let mut mebibytes = 0;
         while clock.elapsed() < time {
             // The kernel releases a file only after its read-ahead. An open before that could not
             // switch to passthrough.

@@ -59,8 +59,9 @@ enum Route {
 
 impl Setup {
     fn start(plan: &Plan, folder: &Path, fuse: &Path) -> Result<Self> {
-        let (files, home, near) =
-            (folder.join("files"), folder.join("origin"), folder.join("near"));
+        let files = folder.join("files");
+        let home = folder.join("origin");
+        let near = folder.join("near");
         for directory in [&files, &home, &near] {
             fs::create_dir_all(directory)?;
         }
@@ -163,7 +164,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     rows.extend(measure_mount(&setup, &mount.join(MOUNT), (small, long), REMOTE)?);
     let peak = peak_memory(setup.larder.server.pid())?;
-    let (case, figure) = ("after all writes".into(), "peak memory, MiB");
+    let case = "after all writes".into();
+    let figure = "peak memory, MiB";
     rows.push(Row { bench: "write", case, figure, larder: vec![peak], ..Row::default() });
     // Shut down Larder before its store.
     drop(setup.larder);
@@ -180,7 +182,8 @@ fn measure_mount(
     setup.proxy.set_pace(&pace)?;
     let files =
         compare((format!("{small} files of 4 KiB on the mount, 20 ms"), None), |route, name| {
-            let (clock, bytes) = (Clock::system(), body(4 << 10));
+            let clock = Clock::system();
+            let bytes = body(4 << 10);
             if route == Route::Larder {
                 fs::create_dir(mount.join(name))?;
                 for at in 0..small {
@@ -201,7 +204,8 @@ fn measure_mount(
             if route == Route::Store {
                 return setup.upload(route, name, long / PART);
             }
-            let (clock, bytes) = (Clock::system(), body(MIB));
+            let clock = Clock::system();
+            let bytes = body(MIB);
             let mut file = File::create(mount.join(name))?;
             for _ in 0..long / MIB {
                 file.write_all(&bytes)?;
@@ -235,7 +239,9 @@ fn compare(
 }
 
 fn send(signer: &Signer, requests: &[PreparedRequest], bytes: usize) -> Result<f64> {
-    let (address, connections, until) = (signer.address, CONNECTIONS, Until::Once);
+    let address = signer.address;
+    let connections = CONNECTIONS;
+    let until = Until::Once;
     let sent = Load { address, requests, connections, until }.run()?;
     Ok(megabytes(bytes, sent.wall))
 }

@@ -77,7 +77,8 @@ fn full(trace: &Trace, capacity: u64) -> Ratios {
     let bytes: u64 = trace.requests.iter().map(|request| request.size).sum();
     for (at, scale) in SCALES.into_iter().enumerate() {
         let mut simulation = CacheSimulation::new((capacity as f64 * scale) as u64);
-        let (mut missed, mut missed_bytes) = (0_u64, 0_u64);
+        let mut missed = 0_u64;
+        let mut missed_bytes = 0_u64;
         for request in &trace.requests {
             let (segment, pages, page_bytes) = locate(*request, trace.kind);
             if simulation.read(hash(segment), pages, page_bytes) > 0 {
@@ -113,7 +114,8 @@ pub(super) fn table(comparisons: &[Comparison]) -> String {
             format!("1/{:.0}", 1.0 / comparison.rate),
             comparison.sampled_segments.to_string(),
         ];
-        let (full, sampled) = (comparison.full.by_requests, comparison.sampled.by_requests);
+        let full = comparison.full.by_requests;
+        let sampled = comparison.sampled.by_requests;
         let pairs = full.iter().zip(sampled);
         row.extend(pairs.map(|(full, sampled)| format!("{full:.3}, {sampled:.3}")));
         row.push(format!("{:.2}", comparison.points));

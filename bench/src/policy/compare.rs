@@ -65,7 +65,9 @@ pub(super) fn sizes(trace: &Trace) -> Vec<Comparison> {
 }
 
 fn replay(trace: &Trace, policy: &'static str, mut cache: Box<dyn Cache>) -> MissRatios {
-    let (mut requests, mut bytes, mut all_bytes) = (0_u64, 0_u64, 0_u64);
+    let mut requests = 0_u64;
+    let mut bytes = 0_u64;
+    let mut all_bytes = 0_u64;
     for request in &trace.requests {
         all_bytes += request.size;
         if !cache.read(*request) {
@@ -192,7 +194,8 @@ mod tests {
                 };
                 MissRatios { policy, by_requests, by_bytes: 0.0 }
             });
-            let (trace, missed) = ("t".to_owned(), missed.into());
+            let trace = "t".to_owned();
+            let missed = missed.into();
             Comparison { trace, requests: 1, size_percent: 1, cache_bytes: 1, missed }
         };
         let rankings = rank_policies(&[comparison(0.1), comparison(0.206)]);

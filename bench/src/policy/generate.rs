@@ -34,7 +34,8 @@ pub fn all() -> Vec<Trace> {
 pub fn large() -> Vec<Trace> {
     [0.7, 1.0]
         .map(|alpha| {
-            let (zipf, random) = (Zipf::new(200_000, alpha), Random::seeded(9));
+            let zipf = Zipf::new(200_000, alpha);
+            let random = Random::seeded(9);
             let requests = (0..1_500_000).map(|_| segment(zipf.draw(&random)));
             Trace::objects(format!("zipf {alpha} of 200,000"), requests.collect())
         })
@@ -73,14 +74,16 @@ fn segment(name: u64) -> Request {
 }
 
 fn zipf(alpha: f64) -> Trace {
-    let (zipf, random) = (Zipf::new(10_000, alpha), Random::seeded(1));
+    let zipf = Zipf::new(10_000, alpha);
+    let random = Random::seeded(1);
     let requests = (0..200_000).map(|_| segment(zipf.draw(&random)));
     Trace::objects(format!("zipf {alpha}"), requests.collect())
 }
 
 /// Object sizes range from 64 KiB to 16 MiB, independent of popularity.
 fn zipf_of_many_sizes() -> Trace {
-    let (zipf, random) = (Zipf::new(20_000, 0.9), Random::seeded(2));
+    let zipf = Zipf::new(20_000, 0.9);
+    let random = Random::seeded(2);
     let size = |name: u64| {
         let exponent = unit(&Random::seeded(name)) * 8.0;
         (65_536.0 * exponent.exp2()) as u64
@@ -93,7 +96,8 @@ fn zipf_of_many_sizes() -> Trace {
 }
 
 fn scans_between_zipf() -> Trace {
-    let (zipf, random) = (Zipf::new(8_000, 0.9), Random::seeded(3));
+    let zipf = Zipf::new(8_000, 0.9);
+    let random = Random::seeded(3);
     let mut requests = Vec::new();
     let mut scanned = 1_000_000;
     for _ in 0..40 {
@@ -129,14 +133,16 @@ pub(super) fn shuffle<T>(order: &mut [T], random: &Random) {
 
 /// The popular set shifts continuously, as when today's partition is read most.
 fn drifting_zipf() -> Trace {
-    let (zipf, random) = (Zipf::new(4_000, 0.9), Random::seeded(5));
+    let zipf = Zipf::new(4_000, 0.9);
+    let random = Random::seeded(5);
     let requests = (0..200_000_u64).map(|at| segment(at / 20 + zipf.draw(&random)));
     Trace::objects("drifting zipf", requests.collect())
 }
 
 /// Alternates two unrelated workloads, so that the history of one does not help with the other.
 fn loop_then_zipf() -> Trace {
-    let (zipf, random) = (Zipf::new(6_000, 1.0), Random::seeded(6));
+    let zipf = Zipf::new(6_000, 1.0);
+    let random = Random::seeded(6);
     let mut requests = Vec::new();
     for _ in 0..2 {
         requests.extend((0..12).flat_map(|_| (100_000..104_000).map(segment)));
@@ -151,7 +157,8 @@ fn pages(segment: u64, pages: Range<u64>) -> impl Iterator<Item = Request> {
 
 /// Point reads of a few pages in popular segments, and sequential reads of whole cold files.
 fn scans_of_pages() -> Trace {
-    let (zipf, random) = (Zipf::new(1_000, 0.9), Random::seeded(7));
+    let zipf = Zipf::new(1_000, 0.9);
+    let random = Random::seeded(7);
     let mut requests = Vec::new();
     for scanned in 0..600 {
         for _ in 0..400 {

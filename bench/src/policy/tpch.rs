@@ -55,7 +55,8 @@ fn decode(recorded: &[u8]) -> Result<Vec<Vec<Run>>> {
         let mut runs = Vec::new();
         for _ in 0..numbers.next()? {
             let table = usize::try_from(numbers.next()?)?;
-            let (delta, pages) = (numbers.next()?, numbers.next()?);
+            let delta = numbers.next()?;
+            let pages = numbers.next()?;
             let end = ends.get_mut(table).context("no such table")?;
             let delta = if delta % 2 == 0 { delta / 2 } else { !(delta / 2) };
             let first = end.wrapping_add(delta);

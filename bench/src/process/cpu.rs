@@ -72,7 +72,8 @@ impl Ticks {
         let fields = fields.split_ascii_whitespace().skip(11).take(4);
         let numbers: Option<Vec<u64>> = fields.map(|field| field.parse().ok()).collect();
         let [user, system, children_user, children_system] = numbers?[..] else { return None };
-        let (own, children) = (user + system, children_user + children_system);
+        let own = user + system;
+        let children = children_user + children_system;
         Some(Self { name: name.to_owned(), own, children })
     }
 }

@@ -193,11 +193,13 @@ impl StoreState {
     /// Returns a page of ListObjectsV2. Its token is the least key that may follow.
     fn list(&self, query: &HashMap<String, String>) -> String {
         let value = |name: &str| query.get(name).map_or("", String::as_str);
-        let (prefix, delimiter) = (value("prefix"), value("delimiter"));
+        let prefix = value("prefix");
+        let delimiter = value("delimiter");
         let after = format!("{}\u{1}", value("start-after"));
         let mut from = prefix.max(value("continuation-token")).max(&after).to_owned();
         let bucket = self.bucket.read().unwrap_or_else(PoisonError::into_inner);
-        let (mut objects, mut rows) = (bucket.objects_from(&from), String::new());
+        let mut objects = bucket.objects_from(&from);
+        let mut rows = String::new();
         let mut left = value("max-keys").parse().unwrap_or(PAGE_MAX).min(PAGE_MAX);
         while let Some((key, object)) = objects.next().filter(|it| it.0.starts_with(prefix)) {
             if left == 0 {
@@ -214,7 +216,9 @@ impl StoreState {
                 objects = bucket.objects_from(&from);
                 continue;
             }
-            let (etag, length, modified) = (etag(&object), object.length, MODIFIED[1]);
+            let etag = etag(&object);
+            let length = object.length;
+            let modified = MODIFIED[1];
             _ = write!(rows, "<Contents><Key>{key}</Key><LastModified>{modified}</LastModified>");
             _ = write!(rows, "<ETag>{etag}</ETag><Size>{length}</Size></Contents>");
         }

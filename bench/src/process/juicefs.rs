@@ -42,8 +42,10 @@ impl Volume {
     /// Copies `files`. The blocks are written below that directory, and read from `bucket`, which
     /// must serve it.
     pub fn import(files: &Path, (store, bucket): (&Store, &str), folder: TempDir) -> Result<Self> {
-        let (volume, source) = (Self::start_redis(folder)?, format!("{}/", files.display()));
-        let (url, run) = (&volume.url, |arguments: &[&str]| volume.run(store, arguments));
+        let volume = Self::start_redis(folder)?;
+        let source = format!("{}/", files.display());
+        let url = &volume.url;
+        let run = |arguments: &[&str]| volume.run(store, arguments);
         run(&["format", "--storage=file", "--bucket", &source, url, VOLUME])?;
         run(&["sync", &format!("--exclude=/{VOLUME}/"), &source, &format!("jfs://{VOLUME}/")])?;
         run(&["config", "--force", "--storage=s3", &bucket_option(store, bucket), url])?;
@@ -52,7 +54,8 @@ impl Volume {
 
     /// Creates an empty volume in `bucket`.
     pub fn create((store, bucket): (&Store, &str), folder: TempDir) -> Result<Self> {
-        let (volume, bucket) = (Self::start_redis(folder)?, bucket_option(store, bucket));
+        let volume = Self::start_redis(folder)?;
+        let bucket = bucket_option(store, bucket);
         volume.run(store, &["format", "--storage=s3", &bucket, &volume.url, VOLUME])?;
         Ok(volume)
     }
@@ -74,7 +77,8 @@ impl Volume {
 
     /// Mounts the volume at `folder/JuiceFS`. Its cache and log are created in `folder`.
     pub fn mount(&self, store: &Store, folder: &Path, options: &[&str]) -> Result<Server> {
-        let (mut command, mount) = (juicefs(store), folder.join("JuiceFS"));
+        let mut command = juicefs(store);
+        let mount = folder.join("JuiceFS");
         fs::create_dir_all(&mount)?;
         // Without a supervisor, the process that is started does the work.
         command.env("JFS_SUPERVISOR", "test");

@@ -129,7 +129,8 @@ impl Larder {
                 settings.program.display()
             );
         }
-        let (state, cache) = (settings.folder.join("state"), settings.folder.join("cache"));
+        let state = settings.folder.join("state");
+        let cache = settings.folder.join("cache");
         fs::create_dir_all(&state)?;
         fs::create_dir_all(&cache)?;
         let s3 = options.listen_address(9710)?;
@@ -162,7 +163,8 @@ impl Larder {
         }
         let keys = S3Credentials::from_file(&state.join("credentials"))?;
         let s3 = Signer { address: s3, keys };
-        let (program, fuse) = (settings.program.to_path_buf(), settings.fuse.clone());
+        let program = settings.program.to_path_buf();
+        let fuse = settings.fuse.clone();
         Ok(Self { server, s3, http, fuse, program, state, command })
     }
 

@@ -46,7 +46,8 @@ impl MemoryGroup {
     /// Returns the current memory usage.
     pub fn usage(&self) -> Result<MemoryUsage> {
         let text = self.read("memory.stat")?;
-        let (anonymous, cache) = (value(&text, "rss"), value(&text, "cache"));
+        let anonymous = value(&text, "rss");
+        let cache = value(&text, "cache");
         anonymous
             .zip(cache)
             .map(|(anonymous, cache)| MemoryUsage { anonymous, cache })

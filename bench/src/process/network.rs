@@ -26,7 +26,8 @@ impl Network {
         run(&format!("ip addr add {}/24 dev {bridge}", address(1)))?;
         run(&format!("ip link set {bridge} up"))?;
         for host in 0..hosts {
-            let (name, address) = (network.host(host), network.address(host));
+            let name = network.host(host);
+            let address = network.address(host);
             let limit = format!("root tbf rate {rate} burst 512kb latency 100ms");
             run(&format!("ip netns add {name}"))?;
             run(&format!("ip link add {name} type veth peer name eth0 netns {name}"))?;

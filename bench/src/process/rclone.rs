@@ -15,7 +15,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Mounts `bucket` at `folder/rclone`, with further `options` of `rclone mount`. Its cache and log
 /// are created in `folder`.
 pub fn mount(store: &Store, bucket: &str, folder: &Path, options: &[&str]) -> Result<Server> {
-    let (mut command, mount) = (Command::new("rclone"), folder.join("rclone"));
+    let mut command = Command::new("rclone");
+    let mount = folder.join("rclone");
     fs::create_dir_all(&mount)?;
     isolate(&mut command, Some(store));
     let remote =

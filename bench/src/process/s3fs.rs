@@ -28,7 +28,9 @@ pub struct S3fs {
 impl S3fs {
     /// Mounts `bucket`. The mount point, cache, credentials and log are created in `folder`.
     pub fn start(store: &Signer, bucket: &str, folder: &Path) -> Result<Self> {
-        let (mount, cache, keys) = (folder.join("s3fs"), folder.join("pages"), folder.join("keys"));
+        let mount = folder.join("s3fs");
+        let cache = folder.join("pages");
+        let keys = folder.join("keys");
         fs::create_dir_all(&mount)?;
         fs::create_dir_all(&cache)?;
         fs::write(&keys, format!("{}:{}\n", store.keys.access, store.keys.secret))?;

@@ -145,7 +145,9 @@ impl Forwarder {
         let (mut head, body) = reply.into_parts();
         strip(&mut head.headers);
         let mut links = vec![Arc::clone(&self.down)];
-        let (mut interruption, mut chunk_max, mut content) = (None, usize::MAX, Content::Original);
+        let mut interruption = None;
+        let mut chunk_max = usize::MAX;
+        let mut content = Content::Original;
         match action {
             Some(Action::CutAfter { bytes }) => {
                 interruption = Some(Interruption { after: bytes, fault: BodyFault::Reset(reset) });
@@ -244,7 +246,8 @@ fn shift_range(headers: &mut HeaderMap) {
     let shifted = headers.get(header::CONTENT_RANGE).and_then(|value| {
         let (range, total) = value.to_str().ok()?.strip_prefix("bytes ")?.split_once('/')?;
         let (first, last) = range.split_once('-')?;
-        let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
+        let first = first.parse::<u64>().ok()?;
+        let last = last.parse::<u64>().ok()?;
         let text = format!("bytes {}-{}/{total}", first.checked_add(1)?, last.checked_add(1)?);
         HeaderValue::from_str(&text).ok()
     });

@@ -74,7 +74,8 @@ impl StoreProxy {
         let forward = Arc::new(build_forwarder(&settings)?);
         let data = bind(settings.listen).await?;
         let control_listener = bind(settings.control).await?;
-        let (listen, control) = (data.local_addr()?, control_listener.local_addr()?);
+        let listen = data.local_addr()?;
+        let control = control_listener.local_addr()?;
         let mut tasks = JoinSet::new();
         tasks.spawn(serve_data(data, Arc::clone(&forward)));
         tasks.spawn(serve_control(control_listener, Arc::clone(&forward)));

@@ -23,11 +23,14 @@ impl RequestLog {
 pub(crate) fn start(body: Vec<u8>) -> (SocketAddr, RequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (seen, body) = (RequestLog::default(), Arc::new(body));
+    let seen = RequestLog::default();
+    let body = Arc::new(body);
     let theirs = seen.clone();
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, seen, body) = (stream.unwrap(), theirs.clone(), Arc::clone(&body));
+            let stream = stream.unwrap();
+            let seen = theirs.clone();
+            let body = Arc::clone(&body);
             thread::spawn(move || serve(stream, &seen, &body));
         }
     });
@@ -50,7 +53,8 @@ fn serve(stream: TcpStream, seen: &RequestLog, body: &[u8]) -> Option<()> {
         let length: usize = length.unwrap_or(0);
         let mut sent = vec![0; length];
         reader.read_exact(&mut sent).ok()?;
-        let (len, last) = (body.len(), body.len().saturating_sub(1));
+        let len = body.len();
+        let last = body.len().saturating_sub(1);
         let (status, range) = match header(&head, "range") {
             Some(_) => ("206 Partial", format!("Content-Range: bytes 0-{last}/{len}\r\n")),
             None => ("200 OK", String::new()),

@@ -41,7 +41,8 @@ fn check_tests(tree: &Tree, page: &File, findings: &mut Vec<Finding>) {
             None if line.starts_with("- ") => "",
             _ => continue,
         };
-        let (python, rust) = (format!("def {test}("), format!("fn {test}("));
+        let python = format!("def {test}(");
+        let rust = format!("fn {test}(");
         let has_test = |file: &File| file.text.contains(&python) || file.text.contains(&rust);
         if test.is_empty() || !tree.files.iter().any(has_test) {
             let message = format!("the guarantee needs a row that ends with a test, not `{test}`");

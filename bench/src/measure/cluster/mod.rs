@@ -75,7 +75,8 @@ impl Cluster {
         node_options: Vec<LaunchOptions>,
     ) -> Result<Self> {
         fs::write(folder.join(KEY_FILE), "a key that guards nothing but this bench")?;
-        let (folder, uri) = (folder.to_owned(), uri.to_owned());
+        let folder = folder.to_owned();
+        let uri = uri.to_owned();
         let mut cluster = Self { nodes: Vec::new(), folder, uri, store, seed: None };
         node_options.into_iter().try_for_each(|options| cluster.add(plan, options))?;
         for node in &cluster.nodes {

@@ -39,7 +39,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
             Load { address, requests: &requests, connections: CONNECTIONS, until: Until::Once };
         let outcome = thread::scope(|scope| -> Result<_> {
             let reading = scope.spawn(|| load.run());
-            let (clock, limit) = (Clock::system(), 2 * FAIL_AFTER);
+            let clock = Clock::system();
+            let limit = 2 * FAIL_AFTER;
             wait_for("the middle of a load", limit, || {
                 Ok((clock.elapsed() >= FAIL_AFTER).then_some(()))
             })?;

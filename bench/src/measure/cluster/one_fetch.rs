@@ -39,7 +39,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
             ..Row::default()
         };
         for _ in 0..plan.rounds() {
-            let (home, options) = (plan.scratch_folder()?, vec![LaunchOptions::default(); NODES]);
+            let home = plan.scratch_folder()?;
+            let options = vec![LaunchOptions::default(); NODES];
             let cluster =
                 Cluster::start_on(plan, home.path(), (&uri, Some(store.endpoint())), options)?;
             store.proxy.reset()?;

@@ -76,7 +76,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
         goal: Some(Bound::AtMost(0.3)),
         ..row("ms more than at the owning node", "4KiB through another node")
     };
-    let (far, near) = (requests(&through.s3, SMALL)?, requests(&owner.s3, SMALL)?);
+    let far = requests(&through.s3, SMALL)?;
+    let near = requests(&owner.s3, SMALL)?;
     for _ in 0..=plan.rounds() {
         let median = |address, requests: &[PreparedRequest]| -> Result<f64> {
             let load = Load { address, requests, connections: 1, until: Until::Once };

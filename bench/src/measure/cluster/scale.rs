@@ -25,7 +25,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let folder = plan.scratch_folder()?;
     let files = folder.path().join("files");
     SET.write(&files)?;
-    let (mut rows, mut single_node) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut single_node = Vec::new();
     for hosts in [1, 2, 4] {
         let network = Network::new(hosts, RATE)?;
         let node_options = (0..hosts).map(|host| LaunchOptions {

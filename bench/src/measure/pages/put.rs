@@ -72,7 +72,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
     side.round(capacity / 4)?;
     let row =
         |figure| Row { bench: "pages", case: "put, cache full".into(), figure, ..Row::default() };
-    let (bound, goal) = (Some(Bound::AtLeast(RATE_FLOOR)), Some(Bound::AtLeast(RATE_GOAL)));
+    let bound = Some(Bound::AtLeast(RATE_FLOOR));
+    let goal = Some(Bound::AtLeast(RATE_GOAL));
     let mut rate = Row { bound, goal, ..row("MB / s, synced") };
     let mut call = Row { bound: Some(Bound::AtMost(PAUSE_CEILING_MS)), ..row("longest put, ms") };
     let mut pause = row("longest time without a completed put, ms");
@@ -128,20 +129,24 @@ impl PutWorkload {
         let index = Arc::new(ResidencyIndex::new(meta));
         let store = PageStore::open(options, index, Arc::clone(&metrics))?;
         let root = File::open(&path)?;
-        let (pool, gate) = (pool(), Arc::default());
+        let pool = pool();
+        let gate = Arc::default();
         Ok(Self { store, metrics, root, capacity, pool, contents: 0, gate })
     }
 
     /// Puts at least `bytes`, in whole files, and syncs the disk.
     fn round(&mut self, bytes: u64) -> Result<WriteResult> {
-        let (clock, evicted) = (Clock::system(), self.metrics.pages_evicted.get());
+        let clock = Clock::system();
+        let evicted = self.metrics.pages_evicted.get();
         self.gate.begin(&clock);
-        let (mut put, mut call) = (0, Duration::ZERO);
+        let mut put = 0;
+        let mut call = Duration::ZERO;
         while put < bytes {
             for index in 0..CONTENT / PAGE_SIZE {
                 self.gate.enter()?;
                 let page = self.page(PageIndex(u32::try_from(index)?));
-                let (gate, timer) = (Arc::clone(&self.gate), clock.clone());
+                let gate = Arc::clone(&self.gate);
+                let timer = clock.clone();
                 let start = clock.elapsed();
                 self.store.put(page, move |outcome| gate.leave(outcome, timer.elapsed()));
                 call = call.max(clock.elapsed() - start);
@@ -168,7 +173,8 @@ impl PutWorkload {
         // Any unique id works; the page store distributes files by id.
         let random = Random::seeded(self.contents);
         let content = ContentId(u128::from(random.next()) << 64 | u128::from(random.next()));
-        let (bytes, class) = (bytes.into(), ContentClass::NONE);
+        let bytes = bytes.into();
+        let class = ContentClass::NONE;
         let host = Ownership::Owned;
         NewPage {
             content,

@@ -42,7 +42,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
     write_random(&files.join("file"), size, 5)?;
     let stack = Stack::start(&files, folder.path())?;
     let handle = stack.load("file")?;
-    let (backing, original) = (stack.backing_file(size)?, File::open(files.join("file"))?);
+    let backing = stack.backing_file(size)?;
+    let original = File::open(files.join("file"))?;
     let ours = |offset: u64, into: &mut [u8]| stack.read(&handle, offset, into);
     let theirs = |offset: u64, into: &mut [u8]| Ok(backing.read_at(into, offset)?);
     let checksummed = |offset: u64, into: &mut [u8]| read_and_checksum(&backing, offset, into);
@@ -96,7 +97,8 @@ fn read_and_checksum(file: &File, offset: u64, into: &mut [u8]) -> Result<usize>
 
 /// Verifies that `reader` returns the content of the original.
 fn verify(reader: Reader<'_>, original: &File, size: u64) -> Result<()> {
-    let (mut ours, mut theirs) = (vec![0; SEQUENTIAL_READ], vec![0; SEQUENTIAL_READ]);
+    let mut ours = vec![0; SEQUENTIAL_READ];
+    let mut theirs = vec![0; SEQUENTIAL_READ];
     for offset in (0..size).step_by(SEQUENTIAL_READ) {
         original.read_exact_at(&mut theirs, offset)?;
         if reader(offset, &mut ours)? != ours.len() || ours != theirs {
@@ -108,8 +110,10 @@ fn verify(reader: Reader<'_>, original: &File, size: u64) -> Result<()> {
 
 /// Verifies small random reads after the measurements.
 fn verify_random_reads(stack: &Stack, handle: &FileHandle, original: &File) -> Result<()> {
-    let (random, size) = (Random::seeded(3), handle.status().length);
-    let (mut ours, mut theirs) = (vec![0; RANDOM_READ], vec![0; RANDOM_READ]);
+    let random = Random::seeded(3);
+    let size = handle.status().length;
+    let mut ours = vec![0; RANDOM_READ];
+    let mut theirs = vec![0; RANDOM_READ];
     for _ in 0..10_000 {
         let offset = random.below(size - RANDOM_READ as u64);
         original.read_exact_at(&mut theirs, offset)?;
@@ -133,7 +137,8 @@ fn read_all(reader: Reader<'_>, size: u64) -> Result<Duration> {
 }
 
 fn per_second(reads: u64, reader: Reader<'_>, size: u64) -> Result<f64> {
-    let (clock, random) = (Clock::system(), Random::seeded(42));
+    let clock = Clock::system();
+    let random = Random::seeded(42);
     let mut buffer = vec![0; RANDOM_READ + ALIGNMENT];
     let buffer = aligned(&mut buffer, RANDOM_READ);
     let blocks = size / RANDOM_READ as u64;

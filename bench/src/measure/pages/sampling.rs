@@ -33,8 +33,9 @@ pub(super) fn measure(reads: &[f64]) -> Vec<Row> {
 }
 
 fn records_per_second(capacity: u64) -> f64 {
-    let (sampler, random, clock) =
-        (MissRatioSampler::new(capacity, 1), Random::seeded(4), Clock::system());
+    let sampler = MissRatioSampler::new(capacity, 1);
+    let random = Random::seeded(4);
+    let clock = Clock::system();
     let record = || {
         let id = ContentId(u128::from(Random::seeded(random.below(CONTENTS)).next()) << 64);
         let content = FileContent { id, length: SEGMENT_SIZE };

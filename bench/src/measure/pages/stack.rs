@@ -39,9 +39,11 @@ pub(super) struct Stack {
 impl Stack {
     /// Serves the directory `files`, with metadata and cache under `folder`.
     pub(super) fn start(files: &DiskPath, folder: &DiskPath) -> Result<Self> {
-        let (metadata, cache) = (folder.join("meta"), folder.join("cache"));
+        let metadata = folder.join("meta");
+        let cache = folder.join("cache");
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
+        let clock = Clock::system();
+        let metrics = Arc::new(Metrics::new());
         let seams = StoreContext {
             clock: clock.clone(),
             random: Arc::new(Random::new()),
@@ -50,7 +52,8 @@ impl Stack {
             capabilities: CapabilityTable::default(),
             memory: MemoryBudget::new(256 << 20),
         };
-        let (id, budget) = (WorkerId(1), MemoryBudget::new(MEMORY));
+        let id = WorkerId(1);
+        let budget = MemoryBudget::new(MEMORY);
         let name = MountName::new(MOUNT)?;
         let uri = format!("file://{}", files.display());
         let storage = open(&StoreConfig::new(uri.clone()), &name, seams)?;

@@ -34,8 +34,8 @@ pub(super) fn measure(tables: &Tables<'_>, rounds: usize, expected: &str) -> Res
         }
         Ok(cost)
     };
-    let (direct, files) =
-        (TableSource::S3(BUCKET, &tables.store.direct), TableSource::Files(tables.files));
+    let direct = TableSource::S3(BUCKET, &tables.store.direct);
+    let files = TableSource::Files(tables.files);
     let mut rows = Rows::new(&format!("{}, all queries in a row", tables.case));
     for round in 0..rounds {
         let home = tables.folder.join(format!("near{round}"));

@@ -27,7 +27,8 @@ pub(super) fn measure(
     if !drop_pages() {
         return Ok(Vec::new());
     }
-    let (plan, store) = (tables.plan, &tables.store);
+    let plan = tables.plan;
+    let store = &tables.store;
     let expected = query(tables.files)?.digest;
     let run = |root: &Path| {
         drop_pages();
@@ -48,9 +49,11 @@ pub(super) fn measure(
     let mut rows = Vec::from_iter(peers.iter().map(rows_of));
     for _ in 0..rounds {
         let folder = plan.scratch_folder()?;
-        let (home, mount) = (folder.path().join("larder"), folder.path().join("mount"));
+        let home = folder.path().join("larder");
+        let mount = folder.path().join("mount");
         let options = CacheOptions { folder: home, fuse: Some(mount.clone()), memory_group: None };
-        let (larder, root) = (store.start_cache(plan, options)?, mount.join(MOUNT));
+        let larder = store.start_cache(plan, options)?;
+        let root = mount.join(MOUNT);
         let ours = [run(&root)?, run(&root)?];
         drop(larder);
         local.larder.push(ours[1]);

@@ -98,8 +98,8 @@ mod tests {
             reference: reference.into(),
             ..Row::default()
         };
-        let (large, small) =
-            (query("1", [100.0, 90.0], [100.0, 100.0]), query("2", [3.0, 3.0], [2.0, 2.0]));
+        let large = query("1", [100.0, 90.0], [100.0, 100.0]);
+        let small = query("2", [3.0, 3.0], [2.0, 2.0]);
         let all = [&large, &small];
         let sum = sum(Row::default(), &all);
         assert_eq!((sum.larder, sum.reference), (vec![103.0, 93.0], vec![102.0, 102.0]));

@@ -19,8 +19,10 @@ use crate::{
 const SAMPLES: usize = 10_000;
 
 pub(super) fn measure(plan: &Plan, files: u64) -> Result<Vec<Row>> {
-    let (folder, set) = (plan.scratch_folder()?, FileSet::tree("tree", files, 4_096));
-    let (store, group) = (GeneratedStore::start(vec![set.clone()])?, MemoryGroup::new(4 << 30)?);
+    let folder = plan.scratch_folder()?;
+    let set = FileSet::tree("tree", files, 4_096);
+    let store = GeneratedStore::start(vec![set.clone()])?;
+    let group = MemoryGroup::new(4 << 30)?;
     let mut larder = start_node(plan, folder.path(), &store, Some(group.path()))?;
     let case = |what: &str| format!("{files} files: {what}");
     let seconds = run(larder.command().args(["load", "--metadata", "/bench/tree/"]))?;
@@ -60,7 +62,8 @@ fn sample(
     root: &Path,
     set: &FileSet,
 ) -> Result<[(&'static str, Vec<Duration>); 3]> {
-    let (random, clock) = (Random::seeded(0), Clock::system());
+    let random = Random::seeded(0);
+    let clock = Clock::system();
     let draw = || (0..SAMPLES).map(|_| random.below(set.files)).collect::<Vec<_>>();
     let stat = |number| {
         let began = clock.elapsed();
@@ -68,7 +71,8 @@ fn sample(
         Ok(clock.elapsed().saturating_sub(began))
     };
     let stats = draw().into_iter().map(stat).collect::<Result<_>>()?;
-    let (numbers, mut connection) = (draw(), Connection::open(larder.s3.address)?);
+    let numbers = draw();
+    let mut connection = Connection::open(larder.s3.address)?;
     let mut get_all = || -> Result<Vec<_>> {
         numbers.iter().map(|it| readers::get((&larder.s3, &mut connection), set, *it)).collect()
     };

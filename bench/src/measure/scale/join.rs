@@ -24,7 +24,8 @@ pub(super) fn measure(plan: &Plan, files: u64) -> Result<Vec<Row>> {
 }
 
 fn refetched(plan: &Plan, files: u64) -> Result<f64> {
-    let (folder, set) = (plan.scratch_folder()?, FileSet::tree("set", files, 100 << 10));
+    let folder = plan.scratch_folder()?;
+    let set = FileSet::tree("set", files, 100 << 10);
     let store = GeneratedStore::start(vec![set.clone()])?;
     let mut cluster = start_cluster(plan, folder.path(), &store, vec![member("2GiB"); 3])?;
     cluster.nodes[0].load(&format!("/{}/set/", MOUNT.0))?;

@@ -25,13 +25,15 @@ const REPEATS: usize = 20;
 
 pub(super) fn measure(plan: &Plan, nodes: u64) -> Result<Vec<Row>> {
     let nodes = usize::try_from(nodes)?;
-    let (large, small) = (measure_size(plan, nodes)?, measure_size(plan, (nodes / 10).max(4))?);
+    let large = measure_size(plan, nodes)?;
+    let small = measure_size(plan, (nodes / 10).max(4))?;
     let rows = large.into_iter().zip(small);
     Ok(rows.map(|(large, small)| Row { reference: small.larder, ..large }).collect())
 }
 
 fn measure_size(plan: &Plan, size: usize) -> Result<Vec<Row>> {
-    let (folder, set) = (plan.scratch_folder()?, FileSet::tree("read", 2_000, 32 << 10));
+    let folder = plan.scratch_folder()?;
+    let set = FileSet::tree("read", 2_000, 32 << 10);
     let store = GeneratedStore::start(vec![set.clone(), FileSet::tree("loaded", 5_000, 4_096)])?;
     let clock = Clock::system();
     let mut nodes = start_cluster(plan, folder.path(), &store, vec![member("1GiB"); size])?.nodes;
@@ -88,7 +90,8 @@ fn disturb(
     signers: &[Signer],
     set: &FileSet,
 ) -> Result<[(&'static str, Vec<Duration>); 2]> {
-    let (half, mut restarting) = (nodes.len() / 2, Vec::new());
+    let half = nodes.len() / 2;
+    let mut restarting = Vec::new();
     let (first, second) = nodes.split_at_mut(half);
     for (restarted, others) in [(first, &signers[half..]), (second, &signers[..half])] {
         let restart = || restarted.iter_mut().try_for_each(Larder::crash_and_start);
@@ -123,7 +126,8 @@ fn write(signers: &[Signer]) -> Result<()> {
 /// idle.
 fn cpu_of(nodes: &[Larder], idle_cores: f64, work: impl FnOnce() -> Result<()>) -> Result<f64> {
     let total = || nodes.iter().map(|node| cpu_seconds(node.server.pid())).sum::<Result<f64>>();
-    let (before, clock) = (total()?, Clock::system());
+    let before = total()?;
+    let clock = Clock::system();
     work()?;
     Ok(total()? - before - idle_cores * clock.elapsed().as_secs_f64())
 }

@@ -26,7 +26,8 @@ pub(super) fn get(
     set: &FileSet,
     number: u64,
 ) -> Result<Duration> {
-    let (path, mut body) = (format!("/{}/{}", MOUNT.0, set.key(number)), Vec::new());
+    let path = format!("/{}/{}", MOUNT.0, set.key(number));
+    let mut body = Vec::new();
     let request = signer.get(&path, set.length as u64)?;
     let reply = connection.exchange(&request.bytes, |part| body.extend_from_slice(part))?;
     ensure!(reply.status == 200, "{path}: status {}", reply.status);
@@ -52,7 +53,8 @@ pub(super) fn under_load(
     set: &FileSet,
     work: impl FnOnce() -> Result<()>,
 ) -> Result<Vec<Duration>> {
-    let (is_done, random) = (AtomicBool::new(false), Random::new());
+    let is_done = AtomicBool::new(false);
+    let random = Random::new();
     let read = || -> Result<Vec<Duration>> {
         let mut times = Vec::new();
         while !is_done.load(Relaxed) {
@@ -67,7 +69,8 @@ pub(super) fn under_load(
     };
     thread::scope(|scope| {
         let threads: Vec<_> = (0..clients).map(|_| scope.spawn(read)).collect();
-        let (worked, mut times) = (work(), Vec::new());
+        let worked = work();
+        let mut times = Vec::new();
         is_done.store(true, Relaxed);
         for thread in threads {
             times.extend(thread.join().map_err(|_| anyhow!("a client has panicked"))??);

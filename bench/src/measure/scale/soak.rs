@@ -24,13 +24,16 @@ const FIGURES: [&str; 5] =
     ["MiB of memory", "descriptors", "threads", "MiB in the state directory", "ms, median read"];
 
 pub(super) fn measure(plan: &Plan, seconds: u64) -> Result<Vec<Row>> {
-    let (folder, set) = (plan.scratch_folder()?, FileSet::tree("read", 20_000, 100 << 10));
+    let folder = plan.scratch_folder()?;
+    let set = FileSet::tree("read", 20_000, 100 << 10);
     let store = GeneratedStore::start(vec![set.clone(), FileSet::tree("loaded", 5_000, 4_096)])?;
-    let (mount, mut options) = (folder.path().join("mount"), vec![member("128MiB"); 3]);
+    let mount = folder.path().join("mount");
+    let mut options = vec![member("128MiB"); 3];
     fs::create_dir(&mount)?;
     options[0].arguments.push(format!("--fuse={}", mount.display()));
     let mut nodes = start_cluster(plan, folder.path(), &store, options)?.nodes;
-    let (signers, clock) = ([nodes[0].s3.clone(), nodes[1].s3.clone()], Clock::system());
+    let signers = [nodes[0].s3.clone(), nodes[1].s3.clone()];
+    let clock = Clock::system();
     let mut samples = Vec::new();
     for period in (0..).take_while(|period| *period < 4 || clock.elapsed().as_secs() < seconds) {
         let end = clock.elapsed() + PERIOD;
@@ -56,7 +59,8 @@ pub(super) fn measure(plan: &Plan, seconds: u64) -> Result<Vec<Row>> {
     let quarter = samples.len() / 4;
     let row = |(at, figure): (usize, &'static str)| {
         let values = |first: usize| samples[first..][..quarter].iter().map(|it| it[at]).collect();
-        let (larder, reference) = (values(samples.len() - quarter), values(quarter));
+        let larder = values(samples.len() - quarter);
+        let reference = values(quarter);
         let case = format!("{seconds} s: the last quarter against the second");
         let bound = Some(Bound::AtMost(1.25));
         Row { bench: "scale", case, figure, larder, reference, bound, goal: None }
@@ -66,11 +70,12 @@ pub(super) fn measure(plan: &Plan, seconds: u64) -> Result<Vec<Row>> {
 
 /// Writes new directories through S3 and the mount, reads them on another node, and runs jobs.
 fn work(nodes: &[Larder], root: &Path, period: u32) -> Result<()> {
-    let (directory, signer) = (format!("written/{period}"), &nodes[1].s3);
+    let directory = format!("written/{period}");
+    let signer = &nodes[1].s3;
     let mut connection = Connection::open(signer.address)?;
     for number in 0..WRITES {
-        let (name, bytes) =
-            (format!("{directory}/{}/{number}", number / 100), format!("{period} {number}"));
+        let name = format!("{directory}/{}/{number}", number / 100);
+        let bytes = format!("{period} {number}");
         let request = signer.put(&format!("/bench/{name}"), bytes.as_bytes())?;
         ensure!(connection.exchange(&request.bytes, |_| {})?.status == 200, "a write has failed");
         ensure!(fs::read(root.join(&name))? == bytes.as_bytes(), "{name}: wrong bytes");

@@ -26,11 +26,13 @@ pub(super) fn flat(plan: &Plan, files: u64) -> Result<Vec<Row>> {
 }
 
 fn measure(plan: &Plan, shape: &str, set: FileSet) -> Result<Vec<Row>> {
-    let (case, few) = (format!("{} files in {shape}", set.files), SMALL_MAX.min(set.files / 10));
+    let case = format!("{} files in {shape}", set.files);
+    let few = SMALL_MAX.min(set.files / 10);
     let (small, _) = walk(plan, FileSet { files: few, ..set.clone() })?;
     let (large, memory) = walk(plan, set)?;
     let rate = row(&case, "files a second", large);
-    let (against, reference) = (format!("{case}, against {few}"), vec![small]);
+    let against = format!("{case}, against {few}");
+    let reference = vec![small];
     let growth = Row { case: against, reference, bound: Some(Bound::AtLeast(0.5)), ..rate.clone() };
     let rate = Row { goal: Some(Bound::AtLeast(50_000.0)), ..rate };
     Ok(vec![rate, growth, row(&case, "MiB of memory", memory)])
@@ -38,9 +40,11 @@ fn measure(plan: &Plan, shape: &str, set: FileSet) -> Result<Vec<Row>> {
 
 /// Returns the files a second, and Larder's memory afterwards.
 fn walk(plan: &Plan, set: FileSet) -> Result<(f64, f64)> {
-    let (folder, files) = (plan.scratch_folder()?, set.files);
+    let folder = plan.scratch_folder()?;
+    let files = set.files;
     let store = GeneratedStore::start(vec![set])?;
-    let (larder, clock) = (start_node(plan, folder.path(), &store, None)?, Clock::system());
+    let larder = start_node(plan, folder.path(), &store, None)?;
+    let clock = Clock::system();
     let mut find = Command::new("find");
     find.arg(folder.path().join("mount/bench/set"));
     let found = find.args(["-type", "f", "-size", "+0", "-printf", "."]).output()?.stdout.len();

@@ -54,8 +54,10 @@ struct Round {
 
 pub(super) fn measure(site: &Site<'_>, table: &Table) -> Result<Vec<Row>> {
     let name = &table.name;
-    let (mut whole, mut direct) = (Vec::new(), Vec::new());
-    let (mut columns, mut cluster) = (Vec::new(), Vec::new());
+    let mut whole = Vec::new();
+    let mut direct = Vec::new();
+    let mut columns = Vec::new();
+    let mut cluster = Vec::new();
     for round in 0..site.plan.rounds() {
         let reference = || query(site, table, &[], &site.distant());
         let (larder, reference) = alternate(round, || on_one_node(site, table, &[]), reference)?;
@@ -94,7 +96,8 @@ pub(super) fn measure(site: &Site<'_>, table: &Table) -> Result<Vec<Row>> {
 /// Checks each round's result against the `direct` query, and reports the worst traffic.
 fn traffic_rows(case: &str, rounds: &[Round], direct: &Query) -> Result<[Row; 2]> {
     ensure!(direct.traffic.data_bytes > 0.0, "{case}: found no data file in the proxy's log");
-    let (mut requests, mut data_bytes) = (0.0_f64, 0.0_f64);
+    let mut requests = 0.0_f64;
+    let mut data_bytes = 0.0_f64;
     for Round { query: Query { result, traffic }, .. } in rounds {
         ensure!(result.checksum == direct.result.checksum, "{case}: the result is wrong");
         if traffic.requests > MAX_REQUESTS || traffic.data_bytes > 0.0 {

@@ -36,7 +36,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
         ("MINIO_NOTIFY_WEBHOOK_AUTH_TOKEN_LARDER", TOKEN),
     ];
     let site = Site::start(plan, &variables)?;
-    let (home, store) = (site.folder.path(), &site.minio.s3);
+    let home = site.folder.path();
+    let store = &site.minio.s3;
     let token = home.join("token");
     fs::write(&token, TOKEN)?;
     let config = format!(
@@ -56,7 +57,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
     put(store, &control, NEW)?;
     put(store, &format!("/{BUCKET}?notification"), SUBSCRIPTION.as_bytes())?;
 
-    let (clock, mut worst) = (Clock::system(), Duration::ZERO);
+    let clock = Clock::system();
+    let mut worst = Duration::ZERO;
     for path in &paths {
         let start = clock.elapsed();
         put(store, path, NEW)?;
@@ -84,7 +86,8 @@ fn put(store: &Signer, path: &str, body: &[u8]) -> Result<()> {
 fn all_serve(nodes: &[Larder], path: &str, content: &[u8]) -> Result<bool> {
     let mut all = true;
     for node in nodes {
-        let (request, mut body) = (node.s3.get(path, content.len() as u64)?, Vec::new());
+        let request = node.s3.get(path, content.len() as u64)?;
+        let mut body = Vec::new();
         let reply = Connection::open(node.s3.address)?
             .exchange(&request.bytes, |part| body.extend_from_slice(part))?;
         ensure!(reply.status == 200, "GET {path} returned status {}", reply.status);

@@ -46,7 +46,8 @@ impl Table {
     /// Writes a table to `store`. Iceberg's catalog is a file in `folder`.
     pub(super) fn create(format: Format, folder: &Path, store: &Signer) -> Result<Self> {
         let name = format!("{format:?}");
-        let (path, catalog) = (format!("/{BUCKET}/{name}"), folder.join("catalog.db"));
+        let path = format!("/{BUCKET}/{name}");
+        let catalog = folder.join("catalog.db");
         let table = Self { name, path, catalog };
         table.run::<()>(&["create"], store)?;
         Ok(table)
@@ -60,7 +61,8 @@ impl Table {
     /// Commits at `store`, and queries through `s3` after each commit. Returns the number of
     /// queries that missed it.
     pub(super) fn follow(&self, commits: usize, store: &Signer, s3: &Signer) -> Result<f64> {
-        let (commits, url) = (commits.to_string(), format!("http://{}", store.address));
+        let commits = commits.to_string();
+        let url = format!("http://{}", store.address);
         self.run(&["follow", &commits, &url, &store.keys.access, &store.keys.secret], s3)
     }
 

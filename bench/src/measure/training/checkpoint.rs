@@ -76,7 +76,9 @@ fn write_on_mount(plan: &Plan, file: &Path, s3: &Signer, folder: &Path) -> Resul
 }
 
 fn verify(store: &Signer, file: &Path) -> Result<()> {
-    let (mut original, mut expected, mut equal_bytes) = (File::open(file)?, Vec::new(), 0);
+    let mut original = File::open(file)?;
+    let mut expected = Vec::new();
+    let mut equal_bytes = 0;
     let request = store.get(&format!("/{BUCKET}/checkpoint"), SIZE)?;
     Connection::open(store.address)?.exchange(&request.bytes, |stored| {
         expected.resize(stored.len(), 0);

@@ -147,7 +147,8 @@ pub(super) fn utilization(plan: &Plan) -> Result<Vec<Row>> {
     // The loader's own work between steps sets the limit.
     let mut local =
         row("first epoch of ResNet-50: local files, 1 at once", "accelerator utilization");
-    let (batch, step_seconds) = (RESNET_BATCH, RESNET_STEP_SECONDS);
+    let batch = RESNET_BATCH;
+    let step_seconds = RESNET_STEP_SECONDS;
     local.larder.push(Spec { batch, step_seconds, ..samples.spec(0) }.run(None)?.utilization);
     rows.push(local);
     rows[0].goal = Some(Bound::AtLeast(UTILIZATION_MIN));
@@ -166,7 +167,8 @@ fn count_accelerators(
         let case = format!("first epoch of ResNet-50: {way}, {accelerators} at once");
         let mut utilization = row(case, "accelerator utilization");
         for round in 0..rounds {
-            let (batch, step_seconds) = (RESNET_BATCH, RESNET_STEP_SECONDS);
+            let batch = RESNET_BATCH;
+            let step_seconds = RESNET_STEP_SECONDS;
             let spec = Spec { accelerators, batch, step_seconds, ..samples.spec(round) };
             utilization.larder.push(run(spec)?.utilization);
         }
@@ -184,7 +186,8 @@ fn count_accelerators(
 
 impl<'a> Samples<'a> {
     fn create(plan: &'a Plan, count: usize) -> Result<Self> {
-        let (folder, set) = (plan.scratch_folder()?, FileSet { size: SAMPLE_BYTES, count });
+        let folder = plan.scratch_folder()?;
+        let set = FileSet { size: SAMPLE_BYTES, count };
         let files = folder.path().join("files");
         set.write(&files)?;
         let store = RemoteStore::start(plan, folder.path(), &files)?;

@@ -86,7 +86,8 @@ fn load_from_mount(plan: &Plan, store: &RemoteStore, model: &str) -> Result<Time
 }
 
 fn download_and_load(store: &RemoteStore, model: &str, folder: &Path) -> Result<(Timed, Timed)> {
-    let (key, file) = (format!("{BUCKET}/{model}"), folder.join(model));
+    let key = format!("{BUCKET}/{model}");
+    let file = folder.join(model);
     let download = weights(&[&"download", &key, &file], Some(&store.direct))?;
     let local = weights(&[&"load", &file], None)?;
     fs::remove_file(file)?;

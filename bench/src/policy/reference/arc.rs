@@ -42,7 +42,8 @@ impl Arc {
     }
 
     fn check_ghosts(&mut self, name: u64, size: u64) -> GhostHit {
-        let (once, again) = (self.once_ghost.bytes() as f64, self.again_ghost.bytes() as f64);
+        let once = self.once_ghost.bytes() as f64;
+        let again = self.again_ghost.bytes() as f64;
         let size = size as f64;
         if self.once_ghost.remove(name).is_some() {
             self.once_target =
