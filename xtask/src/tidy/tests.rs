@@ -131,6 +131,15 @@ fn length_is_bounded() {
 }
 
 #[test]
+fn a_let_binds_one_value() {
+    let of = |statement| findings(&[("a.rs", &source(&format!("fn a() {{ {statement} }}\n")))]);
+    assert_eq!(of("let (a, b) = (1, 2);"), ["a.rs paired-binding"]);
+    assert_eq!(of("let (a, b): (u8, u8) = (1, 2);"), ["a.rs paired-binding"]);
+    assert!(of("let (a, b) = pair();").is_empty());
+    assert!(of("let (Some(a), None) = (x, y) else { return };").is_empty());
+}
+
+#[test]
 fn a_test_module_counts_only_at_the_end_and_with_a_body() {
     let inside =
         format!("#[cfg(test)]\nmod tests {{\n{}}}\nfn last() {{}}\n", "// x\n".repeat(500));
