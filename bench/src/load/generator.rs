@@ -51,7 +51,9 @@ pub struct LoadResult {
 }
 
 impl Load<'_> {
-    /// Runs the load. Fails on an unexpected response.
+    /// Runs the load.
+    ///
+    /// Fails on an unexpected response.
     pub fn run(&self) -> Result<LoadResult> {
         if self.requests.is_empty() {
             bail!("a load needs at least one request");

@@ -48,7 +48,9 @@ impl Server {
         self.child.id()
     }
 
-    /// Waits until `probe` returns `Some`. Fails early if the process exits.
+    /// Waits until `probe` returns `Some`.
+    ///
+    /// Fails early if the process exits.
     pub fn wait<T>(&mut self, limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Result<T> {
         let what = format!("the start of {}", self.name);
         let Self { child, name, log } = self;

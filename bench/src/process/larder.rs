@@ -181,8 +181,9 @@ impl Larder {
         Ok(kill_process(Pid::from_raw(keeper).context("invalid process id")?, Signal::KILL)?)
     }
 
-    /// Runs `larder load` to completion and returns its final progress. Fails unless everything was
-    /// loaded and cached.
+    /// Runs `larder load` to completion and returns its final progress.
+    ///
+    /// Fails unless everything was loaded and cached.
     pub fn load(&self, path: &str) -> Result<LoadProgress> {
         self.load_with(path, &[])
     }

@@ -87,8 +87,9 @@ pub struct SkippedProperty {
     pub reason: String,
 }
 
-/// Converts properties files, of which later ones take precedence, and a mount table. A mount
-/// that `validate` rejects is left out and reported.
+/// Converts properties files, of which later ones take precedence, and a mount table. A mount that
+/// `validate` rejects is left out and reported.
+///
 /// Fails with `Invalid` if a file cannot be parsed, or if a value that is needed is invalid.
 pub fn import(
     site_files: &[Input],

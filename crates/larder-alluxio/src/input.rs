@@ -16,6 +16,7 @@ pub struct Input {
 
 impl Input {
     /// Reads and decodes `file`, which messages call `name`.
+    ///
     /// Fails with `Invalid` if it could not be opened or read, is too large, or is not text.
     pub fn read(name: String, file: io::Result<impl Read>) -> Result<Self> {
         let mut bytes = Vec::new();

@@ -12,10 +12,13 @@ use crate::PeerQueues;
 pub enum Change<'a> {
     /// A new file or link, until it is saved.
     Create(&'a Path),
-    /// A new file with `O_EXCL`, until it is saved. Fails while another node creates that name.
+    /// A new file with `O_EXCL`, until it is saved.
+    ///
+    /// Fails while another node creates that name.
     CreateExclusively(&'a Path),
-    /// A new directory, by the path that a file of its name would have. Fails while another node
-    /// creates that file.
+    /// A new directory, by the path that a file of its name would have.
+    ///
+    /// Fails while another node creates that file.
     CreateDirectory(&'a Path),
     /// An upload that replaces whatever the store has. Does not exclude other such uploads.
     Overwrite(&'a Path),
@@ -24,7 +27,9 @@ pub enum Change<'a> {
     /// The removal of a file.
     Remove(&'a Path),
     /// The removal of an empty directory, whose name ends with a slash. Excludes all changes to its
-    /// entries. Fails while another node creates a file there.
+    /// entries.
+    ///
+    /// Fails while another node creates a file there.
     RemoveDirectory(&'a Path),
     /// Removes one name and overwrites another.
     MoveFile {

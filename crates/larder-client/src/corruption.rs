@@ -22,6 +22,7 @@ pub(crate) struct CorruptionRetries {
 impl CorruptionRetries {
     /// Counts a checksum failure in `extent`, and returns the pages to report to the worker as
     /// suspect. `position` is the read's current offset.
+    ///
     /// Fails with `Corrupt` if the retry limit for this extent is exceeded.
     pub(crate) fn suspects(
         &mut self,

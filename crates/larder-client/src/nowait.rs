@@ -12,6 +12,7 @@ use rustix::{
 const TMPFS: u64 = 0x0102_1994;
 
 /// Calls `preadv2` with `RWF_NOWAIT`.
+///
 /// Fails with `AGAIN` if the read would block; `OPNOTSUPP` if the file system does not support the
 /// flag. Some kernels reject it for tmpfs, which has no disk, so a plain read is used there.
 pub(crate) fn read(file: &File, slices: &mut [IoSliceMut<'_>], at: u64) -> Result<usize, Errno> {

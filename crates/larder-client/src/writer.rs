@@ -85,6 +85,7 @@ impl Writer {
     }
 
     /// Removes a file. A missing file is not an error.
+    ///
     /// Fails with `Stale` if the removal's condition does not hold; otherwise as
     /// [`crate::Filesystem::write`].
     pub async fn remove(&self, grant: &Grant, path: Path, removal: Removal) -> Result<()> {
@@ -94,6 +95,7 @@ impl Writer {
     }
 
     /// Has the store copy `request.source`. Call it from [`crate::Filesystem::copy_by`].
+    ///
     /// Fails with `Unsupported` if the store can't make this copy; otherwise as
     /// [`crate::Filesystem::write`].
     pub async fn copy(&self, grant: &Grant, request: CopyRequest) -> Result<FileStatus> {
@@ -107,6 +109,7 @@ impl Writer {
     }
 
     /// Runs a link or rename operation on a directory mount.
+    ///
     /// Fails with `Unsupported` if the store does not support it; otherwise as
     /// [`crate::Filesystem::write`].
     pub async fn by_name(
@@ -147,6 +150,7 @@ impl Writer {
     }
 
     /// Forwards an S3 request to an S3-compatible store.
+    ///
     /// Fails with `Unsupported` if the store is not S3-compatible; `Denied` for a change to a
     /// read-only mount. Also fails if the store does not respond.
     pub async fn forward(
@@ -236,6 +240,7 @@ impl Writer {
     }
 
     /// Creates or deletes the bucket named by the request's mount.
+    ///
     /// Fails with `Unsupported` unless all buckets of a store are mounted; otherwise as
     /// [`Self::forward`].
     pub async fn change_bucket(

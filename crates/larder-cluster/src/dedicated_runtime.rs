@@ -38,6 +38,7 @@ impl DedicatedRuntime {
     }
 
     /// Runs `work` on the dedicated thread and waits for its result.
+    ///
     /// Fails with `Internal` if the task panics or is cancelled.
     pub(crate) async fn run<T: Send + 'static>(
         &self,

@@ -39,6 +39,7 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
     fn configured_mounts(&self) -> String;
 
     /// Returns the serialized mounts that this node has adopted from another, if any.
+    ///
     /// Fails with `Unavailable` if this node depends on others for its mounts and has none.
     fn adopted_mounts(&self) -> Result<Option<String>>;
 
@@ -48,6 +49,7 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
 
 impl Cluster {
     /// Delivers a message about file locks to `node`, and returns its reply. It has no timeout.
+    ///
     /// Fails if the node is unknown or can't be reached.
     pub async fn send_lock_message(&self, node: WorkerId, message: Bytes) -> Result<Bytes> {
         let peer = self.peer(node)?;
@@ -82,6 +84,7 @@ impl Cluster {
     }
 
     /// Fetches the statistics of the node at `address` for the last `seconds` seconds.
+    ///
     /// Fails if the node does not respond, or its reply is not a `T`.
     pub async fn fetch_view<T: DeserializeOwned>(&self, address: &str, seconds: u32) -> Result<T> {
         self.send(&self.client, address, VIEW, &seconds).await

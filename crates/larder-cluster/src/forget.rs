@@ -41,7 +41,9 @@ impl Cluster {
         saved.map(|()| records)
     }
 
-    /// Waits until none of the nodes has been heard from for [`QUIET_MIN`]. Fails if one is alive.
+    /// Waits until none of the nodes has been heard from for [`QUIET_MIN`].
+    ///
+    /// Fails if one is alive.
     async fn ensure_dead(&self, records: &[RosterRecord]) -> Result<()> {
         let clock = &self.settings.clock;
         let began = clock.elapsed();

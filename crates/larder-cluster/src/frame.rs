@@ -86,6 +86,7 @@ impl FrameDecoder {
     }
 
     /// Appends received bytes, and returns the parts that are now complete and verified.
+    ///
     /// Fails with `Corrupt` if a frame is malformed or fails its checksum.
     pub(crate) fn add(&mut self, bytes: Bytes) -> Result<Vec<PiecePart>> {
         self.length += bytes.len();

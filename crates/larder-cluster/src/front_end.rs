@@ -104,6 +104,7 @@ pub struct LocalServices {
 
 impl PeerFrontEnd {
     /// Binds the listener. Requests are not served until [`PeerFrontEnd::run`] is called.
+    ///
     /// Fails with `Unavailable` if the address cannot be bound.
     pub fn bind(address: SocketAddr, key: ClusterKey) -> Result<Self> {
         let bound = TcpListener::bind(address).and_then(|listener| {
@@ -121,6 +122,7 @@ impl PeerFrontEnd {
     }
 
     /// Returns the address that the listener is bound to.
+    ///
     /// Fails with `Internal` if the OS does not report the address.
     pub fn address(&self) -> Result<SocketAddr> {
         let unknown =

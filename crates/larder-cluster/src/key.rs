@@ -22,6 +22,7 @@ pub struct ClusterKey(Vec<u8>);
 
 impl ClusterKey {
     /// Reads the key from a file, ignoring leading and trailing whitespace.
+    ///
     /// Fails with `Invalid` if the file is unreadable, or the key is too short or too long.
     pub fn read(path: &Path) -> Result<Self> {
         let shown = path.display();

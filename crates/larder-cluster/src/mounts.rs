@@ -59,8 +59,9 @@ pub trait MountPeers: Send + Sync {
     /// for the shared mount `name`. Until then, the status shows a change as a disagreement.
     async fn wait_for_mount_reports(&self, name: &str, location: Option<String>);
 
-    /// Returns the mounts of the first peer that provides any, or none if no answer has any.
-    /// A peer that has joined without mounts does not answer until it has some.
+    /// Returns the mounts of the first peer that provides any, or none if no answer has any. A peer
+    /// that has joined without mounts does not answer until it has some.
+    ///
     /// Fails with `Unavailable` if no peer answers within `wait`.
     async fn wait_for_peer_mounts(&self, wait: Duration) -> Result<PeerMounts>;
 

@@ -114,6 +114,7 @@ pub(crate) struct PeerHandle {
 
 impl Cluster {
     /// Loads the persisted roster. Nothing is sent until [`Cluster::run`] is called.
+    ///
     /// Fails with `Internal` if TLS cannot be set up.
     pub fn new(settings: ClusterSettings, about: NodeInfo) -> Result<Arc<Self>> {
         let tls = ClusterTls::new(&settings.key)?.client;

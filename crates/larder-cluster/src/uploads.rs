@@ -34,6 +34,7 @@ impl Cluster {
     }
 
     /// Returns the ids of all other members, reachable or not. Any of them may store upload parts.
+    ///
     /// Fails with `Unavailable` if this node may have peers that it has not discovered yet, or an
     /// ID does not identify one node.
     pub fn upload_nodes(&self) -> Result<Vec<WorkerId>> {
@@ -47,8 +48,10 @@ impl Cluster {
         Ok(self.others().into_iter().chain(self.absent()).collect())
     }
 
-    /// Delivers a multipart upload message to `node`, and returns its reply. Fails with `NotFound`
-    /// if that node is not a member, and with `Unavailable` if it does not respond.
+    /// Delivers a multipart upload message to `node`, and returns its reply.
+    ///
+    /// Fails with `NotFound` if that node is not a member, and with `Unavailable` if it does not
+    /// respond.
     pub fn send_upload_message(
         &self,
         node: WorkerId,

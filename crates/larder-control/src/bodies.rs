@@ -75,6 +75,7 @@ pub struct DirectoryIdentity {
 
 impl DirectoryIdentity {
     /// Returns the identity of the directory at `path`, as this process sees it.
+    ///
     /// Fails if `path` does not exist or is inaccessible.
     pub fn from_path(path: &Path) -> io::Result<Self> {
         let metadata = path.metadata()?;

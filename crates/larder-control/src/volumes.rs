@@ -20,6 +20,7 @@ pub trait VolumeControl: Send + Sync {
 /// Creates and deletes the directories of PersistentVolumeClaims. Each call may be repeated.
 pub trait VolumeProvisioner: Send + Sync {
     /// Creates a volume, or returns the one that has been created at its path before.
+    ///
     /// Fails with `AlreadyExists` if the directory has other files.
     fn create(&self, volume: ProvisionedVolume) -> BoxFuture<'_, Result<ProvisionedVolume>>;
 
@@ -27,10 +28,12 @@ pub trait VolumeProvisioner: Send + Sync {
     fn find(&self, path: String) -> BoxFuture<'_, Result<Option<ProvisionedVolume>>>;
 
     /// Deletes the volume at `path` with its files. Leaves any other directory alone.
+    ///
     /// Fails with `Unavailable` while the job that removes the files is running.
     fn delete(&self, path: String) -> BoxFuture<'_, Result<()>>;
 
     /// Returns the latest count of the volume at `path`, if this provisioner has created it.
+    ///
     /// Fails with `Unavailable` while the first count is running.
     fn usage(&self, path: String) -> BoxFuture<'_, Result<Option<VolumeUsage>>>;
 }

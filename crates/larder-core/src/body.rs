@@ -10,7 +10,9 @@ use crate::{ByteRange, Result};
 /// A streaming body. A truncated stream yields an error instead of ending silently, and a stream
 /// never yields more than its declared length. An error, or dropping it, cancels the transfer.
 pub type ByteStream = BoxStream<'static, Result<bytes::Bytes>>;
-/// Reads a range of one fixed version of a file. Fails with `Stale` if the file has changed.
+/// Reads a range of one fixed version of a file.
+///
+/// Fails with `Stale` if the file has changed.
 pub type ReadPart = Arc<dyn Fn(ByteRange) -> BoxFuture<'static, Result<ByteStream>> + Send + Sync>;
 
 /// One part of an upload.

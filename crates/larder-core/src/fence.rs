@@ -125,6 +125,7 @@ impl State {
 }
 
 /// Call this right before changing a store.
+///
 /// Fails if the fence of the enclosing scope has expired. The error's kind is one that no layer
 /// retries or holds against the store.
 pub fn check() -> Result<()> {

@@ -38,6 +38,7 @@ pub struct SnapshotName {
 
 impl MountName {
     /// Validates `name`.
+    ///
     /// Fails with `Invalid` if it does not follow the rules of [`MountName`].
     pub fn new(name: &str) -> Result<Self> {
         let legal = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b".-_".contains(&c);
@@ -64,6 +65,7 @@ impl MountName {
 
 impl SnapshotName {
     /// Names a new snapshot of `origin`.
+    ///
     /// Fails with `Invalid` if `label` is not a valid mount name, contains the separator, or is too
     /// long.
     pub fn new(origin: &MountName, label: &str) -> Result<Self> {
@@ -79,6 +81,7 @@ impl SnapshotName {
     }
 
     /// Parses the name under which a snapshot is mounted.
+    ///
     /// Fails with `Invalid` if `mount_name` has no separator, or no label after the last one.
     pub fn parse(mount_name: &MountName) -> Result<Self> {
         match split(mount_name.as_str()) {

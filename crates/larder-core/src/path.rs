@@ -44,6 +44,7 @@ pub struct Key(Arc<str>);
 
 impl Key {
     /// Validates `key`.
+    ///
     /// Fails with `Invalid` if it is longer than 1,024 bytes or contains a NUL.
     pub fn new(key: &str) -> Result<Self> {
         if key.len() > KEY_LENGTH_MAX {
@@ -64,6 +65,7 @@ impl Key {
     }
 
     /// Returns the key of a specific version of this file. Such a key is read-only.
+    ///
     /// Fails with `Invalid` if `id` is empty, too long or contains a NUL.
     pub fn with_version(&self, id: &str) -> Result<Self> {
         if id.is_empty() || id.len() > VERSION_ID_MAX || id.contains('\0') {
@@ -73,6 +75,7 @@ impl Key {
     }
 
     /// Parses the output of [`Key::as_str`], which may include a version id.
+    ///
     /// Fails with `Invalid` if the key or the version id is invalid.
     pub fn from_stored(text: &str) -> Result<Self> {
         match text.split_once('\0') {

@@ -43,6 +43,7 @@ pub enum CheckOutcome {
 }
 
 /// Checks a file, if its format is known.
+///
 /// Fails with `Corrupt`, describing the damage; otherwise the error from reading the file.
 pub async fn check(name: &str, length: u64, fetch: Fetch) -> Result<CheckOutcome> {
     let name = name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();

@@ -59,6 +59,7 @@ pub fn stray_directories(mountpoint: &Path) -> Vec<PathBuf> {
 
 /// Checks that `directory` can be mounted on. Unmounts a Larder mount whose descriptors have all
 /// been closed, and leaves any other mount alone.
+///
 /// Fails if the directory cannot be used. The message gives the cause and the remedy.
 pub fn prepare_mountpoint(directory: &Path) -> Result<()> {
     mountpoint::prepare(directory).map(drop)

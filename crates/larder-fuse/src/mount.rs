@@ -96,6 +96,7 @@ enum DetachedMount {
 impl FuseFrontEnd {
     /// Mounts `filesystem` on the empty directory `mountpoint`. Operations that wait for a store
     /// run on `runtime`, which must have timers enabled and outlive the mount.
+    ///
     /// Fails if the directory is missing, not empty or in use, FUSE is unavailable, or permission
     /// is denied.
     pub fn mount(
@@ -264,6 +265,7 @@ impl FuseFrontEnd {
 
     /// Returns duplicates of the descriptors that keep the mount alive, or `None` if it has no
     /// journal.
+    ///
     /// Fails if this process has too many open files.
     pub fn descriptors(&self) -> Result<Option<MountDescriptors>> {
         let duplicates = self.journal.descriptor().map(|journal| {
@@ -341,8 +343,9 @@ impl FuseFrontEnd {
         self.server.vfs.drafts().cloned()
     }
 
-    /// Unmounts the file system. Blocks for at most about ten seconds, even if files are open.
-    /// Open files keep working until they are closed, but the mount point is freed.
+    /// Unmounts the file system. Blocks for at most about ten seconds, even if files are open. Open
+    /// files keep working until they are closed, but the mount point is freed.
+    ///
     /// Fails if the mount cannot be detached. The message explains how to unmount it manually.
     pub fn unmount(mut self) -> Result<()> {
         self.finish()

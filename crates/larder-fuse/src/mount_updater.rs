@@ -20,6 +20,7 @@ pub struct MountUpdater {
 impl MountUpdater {
     /// Call this after each change of the mount table. `is_writable` says whether programs should
     /// be able to write. Blocks.
+    ///
     /// Fails if the mount is read-only and cannot be made writable.
     pub fn update(&self, is_writable: bool) -> io::Result<()> {
         let Some(vfs) = self.vfs.upgrade() else { return Ok(()) };

@@ -54,6 +54,7 @@ impl MountLine {
 }
 
 /// Returns all mounts. Of those at the same path, the topmost comes last.
+///
 /// Fails if /proc is not mounted.
 pub fn mount_table() -> Result<Vec<MountLine>> {
     let text = fs::read("/proc/self/mountinfo").map_err(|error| {

@@ -49,6 +49,7 @@ pub(crate) enum UnmountMode {
 
 /// Checks that `directory` can be used as a mount point, removes dead Larder mounts from it, and
 /// returns its absolute path.
+///
 /// Fails if the directory cannot be used. The message gives the cause and the remedy.
 pub(crate) fn prepare(directory: &Path) -> Result<PathBuf> {
     check_fuse()?;
@@ -68,6 +69,7 @@ pub(crate) fn prepare(directory: &Path) -> Result<PathBuf> {
 
 /// Creates an immutable mount point, which not even root can write to while nothing is mounted on
 /// it.
+///
 /// Fails if the directory cannot be used as a mount point or made immutable.
 pub fn mark(directory: &Path) -> Result<()> {
     // Ignore errors: creation fails on a dead mount, which `prepare` removes, and `prepare` reports

@@ -130,6 +130,7 @@ pub fn may_prune_all() -> bool {
 }
 
 /// Does the helper's work on the paths in `input`.
+///
 /// Fails if `input` cannot be read, or the mount cannot be reconfigured.
 pub fn drop_names(mountpoint: &Path, mut input: impl Read) -> io::Result<()> {
     let mut paths = Vec::new();

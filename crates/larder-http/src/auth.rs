@@ -15,6 +15,7 @@ use ring::digest::{SHA256, digest};
 
 /// Authenticates a request by AWS Signature Version 4. The service name is `larder`, so S3
 /// signatures are not valid here. Only long-term keys are accepted.
+///
 /// Fails with `Denied` if a signature is present but invalid.
 pub(crate) fn by_signature(
     filesystem: &Filesystem,

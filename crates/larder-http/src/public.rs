@@ -44,6 +44,7 @@ pub struct PublicFrontEnd {
 
 impl PublicFrontEnd {
     /// Takes a listening socket, which [`PublicFrontEnd::run`] serves. Needs a runtime.
+    ///
     /// Fails if the socket is unusable.
     pub fn with_listener(listener: std::net::TcpListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;

@@ -59,7 +59,9 @@ impl HttpContext {
     }
 }
 
-/// Builds the status document. Fails if the worker's report is unavailable.
+/// Builds the status document.
+///
+/// Fails if the worker's report is unavailable.
 pub(crate) async fn status_document(context: &HttpContext) -> Result<StatusDocument> {
     let (worker, waiting, failed) = tokio::join!(
         context.filesystem.report(),

@@ -65,6 +65,7 @@ struct ConnectedKeeper {
 impl KeeperLink {
     /// Connects to the keeper of the locked state directory, if one is running, and returns
     /// duplicates of its holdings.
+    ///
     /// Fails if a keeper is running but does not hand over.
     pub fn open(state: &Path) -> Result<(Self, Holdings)> {
         let failed = |error: io::Error| {
@@ -154,6 +155,7 @@ impl KeeperLink {
     }
 
     /// Makes sure that a keeper holds everything for a successor.
+    ///
     /// Fails if no keeper can be started.
     pub fn prepare_handover(&self) -> Result<()> {
         let mut link = self.0.lock();

@@ -126,6 +126,7 @@ fn lock(directory: &SocketDirectory, role: Role) -> io::Result<(File, Holdings)>
 
 impl Keeper {
     /// Becomes the keeper of `state`.
+    ///
     /// Fails with `AlreadyExists` if it has a keeper that one of this role does not replace.
     pub fn start(state: &Path, role: Role) -> Result<Self> {
         Self::open(state, role).map_err(|error| failure(state, &error))

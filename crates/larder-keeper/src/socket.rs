@@ -164,7 +164,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the next message. Fails with `ConnectionReset` if the other side has disconnected.
+    /// Waits for the next message.
+    ///
+    /// Fails with `ConnectionReset` if the other side has disconnected.
     pub(crate) fn receive(&self) -> io::Result<(Message, Holdings)> {
         let mut text = vec![0; MESSAGE_BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];

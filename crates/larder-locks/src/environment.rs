@@ -46,7 +46,9 @@ impl Environment {
         self.restarted.is_some_and(|at| self.clock.since_boot() < at + time)
     }
 
-    /// Sends a message to a node. Fails if that does not respond, or does not know the message.
+    /// Sends a message to a node.
+    ///
+    /// Fails if that does not respond, or does not know the message.
     pub(crate) async fn call_node<T: DeserializeOwned>(
         &self,
         node: u64,

@@ -95,7 +95,9 @@ impl MountLocks {
 
     /// Returns the session for a new lock on `target`. Without one, or if its store can't hold a
     /// register, the lock is not shared. A lock counts only if [`Self::is_session_of`] still holds
-    /// after it was set. Fails if no answer comes for 50 seconds.
+    /// after it was set.
+    ///
+    /// Fails if no answer comes for 50 seconds.
     pub async fn session(&self, target: Option<LockTarget>) -> Result<Arc<Session>> {
         match target.zip(self.service.survey()) {
             Some((target, survey)) => {

@@ -38,6 +38,7 @@ pub trait LockHost: Debug + Send + Sync {
 
     /// Returns why the store of `domain` can't hold a register, if it can't. That must be a
     /// property of the store, which every node finds.
+    ///
     /// Fails with `Denied` if only this node may be kept out.
     async fn obstacle(&self, domain: &Domain) -> Result<Option<String>>;
 

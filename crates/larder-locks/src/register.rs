@@ -240,8 +240,9 @@ impl Membership {
         if is_current || self.has_ended() { Ok(()) } else { self.sync(&[]).await }
     }
 
-    /// Returns the sessions but `own` that may have locked one of `targets`. Fails if the register
-    /// can't be read.
+    /// Returns the sessions but `own` that may have locked one of `targets`.
+    ///
+    /// Fails if the register can't be read.
     pub(crate) async fn possible_holders(
         &self,
         targets: &[&LockTarget],
@@ -270,6 +271,7 @@ impl Membership {
     }
 
     /// Sends a message to a session. Returns `None` if that has left or was evicted.
+    ///
     /// Fails if it does not know the answer yet, or does not respond. It is then suspected.
     pub(crate) async fn ask(
         self: &Arc<Self>,
@@ -300,7 +302,9 @@ impl Membership {
             .with_source(cause))
     }
 
-    /// Returns whether a session has left or was evicted. Fails while a new register can't tell.
+    /// Returns whether a session has left or was evicted.
+    ///
+    /// Fails while a new register can't tell.
     fn is_gone(&self, member: Member) -> Result<bool> {
         let register = &self.view.lock().register;
         if register.lists(PLACEHOLDER) {

@@ -104,6 +104,7 @@ impl Session {
 
     /// Sets a lock on the file `name`, or returns one that prevents it. If other nodes may have
     /// locked that span since this one did, `revalidate` runs first. May be cancelled.
+    ///
     /// Fails if the session has ended or has too many locks, or no answer comes for 50 seconds.
     pub async fn lock<F: Future<Output = Result<()>>>(
         &self,
@@ -147,6 +148,7 @@ impl Session {
 
     /// Returns the fence under which the holders of locks may change a store, or `None` if the
     /// locks are not shared.
+    ///
     /// Fails if the locks have lapsed, or the store does not confirm that they have not.
     pub async fn fence(&self) -> Result<Option<Fence>> {
         let Some(membership) = &self.membership else { return Ok(None) };

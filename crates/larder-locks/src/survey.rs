@@ -30,7 +30,9 @@ pub(crate) struct Survey {
 
 impl Survey {
     /// Returns a node that has locked one of `names` through a register above `root`. Further roots
-    /// may be known afterwards. Fails if a node that uses such a register does not answer.
+    /// may be known afterwards.
+    ///
+    /// Fails if a node that uses such a register does not answer.
     pub(crate) async fn find_outer_holder(
         &self,
         root: &str,
@@ -76,6 +78,7 @@ impl Survey {
     }
 
     /// Asks the nodes that use the register at `root` whether they have locked one of `names`.
+    ///
     /// Fails if one of them does not answer.
     pub(crate) async fn is_locked_by_users(
         &self,
@@ -92,6 +95,7 @@ impl Survey {
     }
 
     /// Asks `nodes` whether they have locked one of `names` through the register at `root`.
+    ///
     /// Fails if one of them does not answer.
     pub(crate) async fn is_locked_by(
         &self,

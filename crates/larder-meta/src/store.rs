@@ -87,6 +87,7 @@ pub struct MetaStore {
 impl MetaStore {
     /// Opens or creates the store and starts its writer thread. A corrupt file is moved aside with
     /// a warning, and the store starts empty.
+    ///
     /// Fails with `AlreadyExists` if another process has locked the directory, `Unsupported` on a
     /// network file system or for a file from a newer Larder, `Unavailable` on an I/O error.
     pub fn open(options: MetaStoreOptions, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
@@ -107,6 +108,7 @@ impl MetaStore {
     /// Caches the entry for `path`, without waiting for the disk. If the entry has no attributes,
     /// it inherits those cached for the same file version. Concurrent puts of one path may lose the
     /// attributes, which costs one extra request to the backing store.
+    ///
     /// Fails with `Exhausted` if the disk cannot keep up (logged once, not per call), `Unavailable`
     /// if the store is closed. The entry is then not cached.
     pub fn put_status(&self, path: &Path, entry: MetadataEntry) -> Result<()> {
@@ -133,6 +135,7 @@ impl MetaStore {
 
     /// Removes the cached entry for `path`. This never waits for the disk, so bulk removals should
     /// call [`MetaStore::wait_for_capacity`] periodically.
+    ///
     /// Fails with `Unavailable` when the store is closed.
     pub fn remove_status(&self, path: &Path) -> Result<()> {
         self.shared.enqueue(MetaTable::Statuses, key::encode_path(path), PendingChange::Remove)
@@ -140,6 +143,7 @@ impl MetaStore {
 
     /// Waits up to ten seconds until the in-memory buffer of unwritten changes has capacity for
     /// more.
+    ///
     /// Fails with `Exhausted` if the disk cannot keep up.
     pub fn wait_for_capacity(&self) -> Result<()> {
         self.shared.wait_for_capacity()
@@ -203,6 +207,7 @@ impl MetaStore {
     /// Advances the sweep by at most `limit` entries, removing those that `wanted` rejects or that
     /// cannot be decoded. An entry that is written concurrently may be removed too, which costs one
     /// extra request to the backing store.
+    ///
     /// Fails on a disk error, or if the disk has not caught up after ten seconds.
     pub fn sweep(
         &self,
@@ -235,6 +240,7 @@ impl MetaStore {
     }
 
     /// Stores a residency record. Waits up to ten seconds if the disk cannot keep up.
+    ///
     /// Fails with `Exhausted` if the disk has not caught up after ten seconds, `Unavailable` if the
     /// store is closed. The record is then not stored.
     pub fn put_residency(&self, key: [u8; 20], record: Vec<u8>) -> Result<()> {
@@ -250,6 +256,7 @@ impl MetaStore {
 
     /// Calls `visit` with every residency record, in key order. For a record modified concurrently,
     /// either value may be seen. `visit` may call back into this store.
+    ///
     /// Fails on a disk error, or with the error that `visit` returns.
     pub fn for_each_residency(&self, visit: &mut ResidencyVisitor<'_>) -> Result<()> {
         let mut last: Option<Vec<u8>> = None;
@@ -273,6 +280,7 @@ impl MetaStore {
     }
 
     /// Waits up to ten seconds until all earlier changes are on disk.
+    ///
     /// Fails if a change since the last flush could not be written, or on timeout.
     pub fn flush(&self) -> Result<()> {
         self.shared.flush()
@@ -280,6 +288,7 @@ impl MetaStore {
 
     /// Rewrites the file so that no bytes of deleted records remain in the directory. This needs
     /// time and disk space for a copy of all records. Reads and writes continue meanwhile.
+    ///
     /// Fails if the disk fails or is full, leaving the file unchanged.
     pub fn rewrite(&self) -> Result<()> {
         self.shared.flush()?;
@@ -313,6 +322,7 @@ impl MetaStore {
 
     /// Binds each mount name to a store location. If a name was bound to another location, in this
     /// run or an earlier one, its entries are removed first. Blocks on the disk.
+    ///
     /// Fails on a disk error. All entries then need revalidation.
     pub fn bind_locations(&self, mounts: &[(MountName, String)]) -> Result<()> {
         let failed = |error| self.shared.handle_error("recording the store of a mount", error);

@@ -39,6 +39,7 @@ impl MountRegistry {
     }
 
     /// Waits for the mounts of the other nodes, if this node has never had any.
+    ///
     /// Fails if no node that knows them answers in time.
     pub async fn wait_for_first(&self) -> Result<()> {
         let is_new = self.adopted().is_none() && self.is_empty_joiner();
@@ -95,6 +96,7 @@ impl MountRegistry {
     }
 
     /// Returns the adopted mounts as [`Self::advertised`] gave them, for a node that joins.
+    ///
     /// Fails with `Unavailable` if this node depends on others for its mounts and has none.
     pub fn relayed(&self) -> Result<Option<String>> {
         if self.is_empty_joiner() {

@@ -86,6 +86,7 @@ impl AllBuckets {
     }
 
     /// Mounts all buckets with the settings of `mount`, and tracks them from then on.
+    ///
     /// Fails if listing the buckets fails permanently. It is repeated nevertheless.
     pub(crate) async fn follow(&self, mount: &Mount, first: FirstListing) -> Result<()> {
         self.stop().await;
@@ -141,6 +142,7 @@ impl AllBuckets {
 
 impl BucketMounts {
     /// Mounts the buckets that exist now, or else those that were saved.
+    ///
     /// Fails if listing the buckets fails permanently.
     async fn mount_initial(&mut self, wait: Duration) -> Result<()> {
         let error = match timeout(wait, self.list()).await {

@@ -64,6 +64,7 @@ impl MountRegistry {
     }
 
     /// Returns the JSON answer to a question that another node's registry has sent.
+    ///
     /// Fails if the cluster has no key, or the question is of a later release.
     pub async fn answer_peer(&self, question: &[u8]) -> Result<Vec<u8>> {
         self.require_cluster_key()?;

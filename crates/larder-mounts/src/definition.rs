@@ -67,6 +67,7 @@ pub(crate) struct StoreOpener {
 
 impl Definition {
     /// Parses the settings that `origin` gives explicitly. Unknown ones are ignored.
+    ///
     /// Fails with `Invalid` if a value is invalid or a required one is missing.
     pub fn parse(values: toml::Table, origin: MountOrigin) -> Result<Self> {
         let known = SECTION.known(&values)?.into_iter();

@@ -96,6 +96,7 @@ pub(crate) struct RegistryState {
 impl InitialMounts {
     /// Opens the stores of the configuration and of the saved mounts, without waiting for a store
     /// or another node.
+    ///
     /// Fails if a configured mount is invalid, or the saved mounts are unreadable.
     pub fn open(
         node: NodeSettings,
@@ -170,6 +171,7 @@ impl MountRegistry {
     }
 
     /// Mounts the buckets of `*`, and probes the stores that the configuration does not name.
+    ///
     /// Fails if the configuration has a `*` whose buckets cannot be listed, and `rejection` is
     /// fatal.
     pub async fn start(&self, rejection: Rejection) -> Result<()> {

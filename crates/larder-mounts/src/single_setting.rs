@@ -17,6 +17,7 @@ const SECRET_REMEDY: &str = "a mount never holds secrets; put them in each node'
 
 /// Parses `KEY=VALUE`. The value is a TOML value, except that a string needs no quotes. A relative
 /// path is resolved against the working directory.
+///
 /// Fails with `Invalid` if the setting is unknown, or the value is not valid for it.
 pub fn parse_mount_setting(argument: &str) -> Result<(String, Value)> {
     let (name, text) = argument
@@ -34,6 +35,7 @@ pub fn parse_mount_setting(argument: &str) -> Result<(String, Value)> {
 }
 
 /// Checks that the setting `name` may get `value`, or be unset if that is `None`.
+///
 /// Fails with `Invalid` if it may not.
 pub(crate) fn check_mount_setting(name: &str, value: Option<&Value>) -> Result<()> {
     let field = field(name)?;

@@ -111,6 +111,7 @@ fn points_to_listener(endpoint: &str, listener: SocketAddr) -> bool {
 }
 
 /// Opens the store of every mount but `*`. `via` identifies the cluster in requests.
+///
 /// Fails with `Invalid` if a URI or a setting is invalid.
 pub fn open_stores(
     mounts: &[Mount],

@@ -47,6 +47,7 @@ impl Feeds {
     }
 
     /// Handles a request to the webhook. `message` is awaited only if one of `tokens` is valid.
+    ///
     /// Fails with `Denied` if no token is a feed's, `Invalid` if the message is not a notification.
     pub async fn receive(
         &self,

@@ -169,6 +169,7 @@ impl StatsRecorder {
     }
 
     /// Removes the prefixes that match `covers` from the history, in memory and on disk.
+    ///
     /// Fails if the worker does not respond, or the disk fails.
     pub async fn purge(&self, covers: impl Fn(&Path) -> bool + Send + 'static) -> Result<()> {
         let _guard = self.save_lock.lock().await;
@@ -292,6 +293,7 @@ impl StatsRecorder {
 
     /// Returns the cluster's current state and its statistics for the last `since`. With `only`,
     /// the id or address of a node, the statistics are those of that node.
+    ///
     /// Fails with `Invalid` if `since` exceeds the retention period, `NotFound` if `only` is not a
     /// member.
     pub async fn overview(

@@ -71,6 +71,7 @@ pub struct DirectoryOptions {
 
 impl DirectoryOptions {
     /// Validates the capacity, without looking at the directory.
+    ///
     /// Fails with `Invalid` if it is too small.
     pub fn check(&self) -> Result<()> {
         if self.capacity >= CAPACITY_MIN {

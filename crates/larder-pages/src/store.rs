@@ -85,6 +85,7 @@ pub struct PageStore {
 impl PageStore {
     /// Opens or creates the directories and locks them. The store serves reads immediately; a
     /// background thread loads the records and, after a crash, reconciles the files with them.
+    ///
     /// Fails if a directory is locked, unwritable, too small or not a Larder cache directory.
     pub fn open(
         options: PageStoreOptions,
@@ -195,6 +196,7 @@ impl PageStore {
     }
 
     /// Rereads `pages`, drops those that fail their checksum, and returns the number dropped.
+    ///
     /// Fails if the index fails or the file temporarily cannot be opened.
     pub fn verify(&self, content: FileContent, pages: &[PageIndex]) -> Result<u32> {
         self.shared.wait_until_loaded()?;
@@ -236,6 +238,7 @@ impl PageStore {
     /// Transfers the cached pages of `old` to `new`, which must have the same data in those pages.
     /// Returns `false` and changes nothing if `new` already has pages, or if `old` is a small file
     /// or not cached.
+    ///
     /// Fails on a disk or index error, in which case the pages are lost.
     pub fn rename(&self, old: ContentId, new: FileContent) -> Result<bool> {
         self.shared.wait_until_loaded()?;
@@ -244,6 +247,7 @@ impl PageStore {
 
     /// Drops the pages of a content that do not start within one of `ranges`, which are sorted and
     /// do not overlap. Small files are not affected.
+    ///
     /// Fails on an index error, in which case some of those pages may remain.
     pub fn retain(&self, content: ContentId, ranges: &[ByteRange]) -> Result<()> {
         self.shared.wait_until_loaded()?;
@@ -283,6 +287,7 @@ impl PageStore {
 
     /// Replaces all class rules. A content whose class is no longer listed has no rule until
     /// [`PageStore::classify`] assigns it a new class.
+    ///
     /// Fails with `Exhausted` if more than 254 classes have a rule or still have contents from an
     /// earlier rule.
     pub fn set_classes(&self, rules: &[ClassRule]) -> Result<()> {
@@ -290,6 +295,7 @@ impl PageStore {
     }
 
     /// Waits up to a minute for the records to load.
+    ///
     /// Fails with `Unavailable` on timeout or if the store is closed.
     pub fn wait_until_loaded(&self) -> Result<()> {
         self.shared.wait_until_loaded()
@@ -311,6 +317,7 @@ impl PageStore {
     }
 
     /// Adds a cache directory at runtime.
+    ///
     /// Fails like [`PageStore::open`], or if the directory was already added.
     pub fn add_directory(&self, options: &DirectoryOptions) -> Result<()> {
         self.shared.wait_until_loaded()?;
@@ -319,6 +326,7 @@ impl PageStore {
 
     /// Stops writing to a directory and drops its pages in the background, at a bounded rate. It
     /// stays drained across restarts, until [`PageStore::resume_directory`] is called.
+    ///
     /// Fails if the directory is unknown or not writable.
     pub fn drain_directory(&self, path: &Path) -> Result<()> {
         self.shared.wait_until_loaded()?;
@@ -327,6 +335,7 @@ impl PageStore {
 
     /// Like [`PageStore::drain_directory`], for a directory that has left the configuration: a
     /// process that is configured with it later puts it into service.
+    ///
     /// Fails if the directory is unknown or not writable.
     pub fn remove_directory(&self, path: &Path) -> Result<()> {
         self.shared.wait_until_loaded()?;
@@ -334,6 +343,7 @@ impl PageStore {
     }
 
     /// Changes the capacity of a directory. Any excess is evicted in the background.
+    ///
     /// Fails if the directory is unknown or the capacity is too small.
     pub fn resize_directory(&self, options: &DirectoryOptions) -> Result<()> {
         self.shared.wait_until_loaded()?;
@@ -346,6 +356,7 @@ impl PageStore {
     }
 
     /// Returns a drained, failed or full directory to service.
+    ///
     /// Fails if the directory is unknown or its disk is still unusable.
     pub fn resume_directory(&self, path: &Path) -> Result<()> {
         self.shared.wait_until_loaded()?;
@@ -354,6 +365,7 @@ impl PageStore {
 
     /// Writes queued pages, stops the threads, flushes the index and marks the directories clean.
     /// Afterwards every lookup is a gap and every put is rejected. Idempotent.
+    ///
     /// Fails on a timeout or I/O error; the next startup then reconciles the files with the
     /// records.
     pub fn close(&self) -> Result<()> {

@@ -106,6 +106,7 @@ impl MountRecord {
     }
 
     /// Checks that the mount accepts writes.
+    ///
     /// Fails with `Denied`, with the remedy that suits the kind of store.
     pub fn check_writable(&self) -> Result<()> {
         if self.is_writable {

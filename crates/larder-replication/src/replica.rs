@@ -38,6 +38,7 @@ pub trait Replica: Debug + Send + Sync {
     fn export(&self, key: &str) -> Vec<Record>;
 
     /// Merges records from a peer, in memory. Their order and repetition must not matter.
+    ///
     /// Fails if a record is not understood. The peer then gets no confirmation.
     fn import(&self, records: Vec<Record>) -> Result<()>;
 

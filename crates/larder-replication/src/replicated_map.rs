@@ -61,6 +61,7 @@ struct Content {
 
 impl ReplicatedMap {
     /// Opens the map in `file`. A missing or corrupt file is an empty map, which peers fill again.
+    ///
     /// Fails if the file can't be read, or has a newer format.
     pub fn open(name: &'static str, file: PathBuf, clock: Clock) -> Result<Arc<Self>> {
         let content = Mutex::new(Content { format: FORMAT, ..read(&file)? });

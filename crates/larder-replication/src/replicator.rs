@@ -132,6 +132,7 @@ impl Replicator {
     }
 
     /// Sends records to one peer, without waiting for it to save them.
+    ///
     /// Fails if the peer does not respond. Anti-entropy then delivers the change.
     pub async fn push(&self, name: &str, peer: &Peer, records: &[Record]) -> Result<()> {
         let replica = self.replica(name)?;
@@ -139,6 +140,7 @@ impl Replicator {
     }
 
     /// Has one peer merge and commit records, and returns its receipt; see [`Replica::commit`].
+    ///
     /// Fails if the peer does not respond as promptly as to a push, or fails to commit.
     pub async fn request_receipt(
         &self,

@@ -29,6 +29,7 @@ pub enum Stored<T> {
 }
 
 /// Reads a state file, and moves a damaged one aside.
+///
 /// Fails if the file exists but can't be read.
 pub fn read<T: DeserializeOwned>(file: &Path) -> io::Result<Stored<T>> {
     let bytes = match fs::read(file) {

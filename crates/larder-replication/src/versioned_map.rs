@@ -113,6 +113,7 @@ impl VersionedMap {
     }
 
     /// Returns the entry that results from an edit, for [`VersionedMap::merge`]. `id` is random.
+    ///
     /// Fails with `Invalid` if the value is too large or the map has too many keys.
     pub fn prepare(&self, key: &str, edit: Edit, now: UnixMillis, id: u64) -> Result<Entry> {
         let previous = self.get(key);

@@ -89,6 +89,7 @@ impl Issuer {
     /// Verifies `token` against the issuers in `all`. Returns the token's subject if that subject
     /// may assume the key named `role`. If several issuers share a URL, the same issuer must accept
     /// both the token and the subject.
+    ///
     /// Fails with `Invalid` for a bad token, `Denied` if the subject is not allowed, and
     /// `Unavailable` if there are no public keys.
     pub async fn subject(all: &[Self], token: &str, role: &str) -> Result<String> {
@@ -104,6 +105,7 @@ impl Issuer {
     /// Verifies `token` against the issuers in `all`. Returns its subject, and the keys that the
     /// issuers which accept the token let that subject assume. If `role` is given, no other key is
     /// returned.
+    ///
     /// Fails with `Invalid` for a bad token, and `Unavailable` if there are no public keys.
     pub async fn assumable_keys(
         all: &[Self],

@@ -171,6 +171,7 @@ impl S3Connection {
     }
 
     /// Waits for more bytes of a request head.
+    ///
     /// Fails if the client disconnects, the idle timeout expires, or shutdown is signalled while no
     /// request is in progress.
     async fn receive(

@@ -24,6 +24,7 @@ impl Cors {
     }
 
     /// Handles a preflight (OPTIONS) request.
+    ///
     /// Fails if the origin is missing, or the origin or method is not allowed.
     pub(crate) fn preflight(&self, headers: &HeaderMap) -> Result<Reply, ErrorReply> {
         let Some(origin) = headers.get(header::ORIGIN) else {

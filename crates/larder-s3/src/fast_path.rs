@@ -65,6 +65,7 @@ pub(crate) struct FastExchange<'a> {
 
 impl FastExchange<'_> {
     /// Serves the request and writes its access log entry and its timing.
+    ///
     /// Fails if the connection is no longer usable: the client disconnected, or the body was
     /// truncated.
     pub(crate) async fn serve(
@@ -235,6 +236,7 @@ impl FastExchange<'_> {
 }
 
 /// Reads from the socket into the spare capacity of `received`.
+///
 /// Fails with `UnexpectedEof` if the client has closed its side.
 pub(crate) fn poll_receive(
     socket: &mut ClientSocket,

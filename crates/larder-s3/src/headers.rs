@@ -122,6 +122,7 @@ fn write_attributes(attributes: &Attributes, checksums: ChecksumMode, sink: &mut
 }
 
 /// Applies the `response-*` parameters of a request.
+///
 /// Fails if an anonymous request uses them, or a value is not valid in a header.
 pub(crate) fn apply_overrides(
     query: &Query,

@@ -37,6 +37,7 @@ impl AccessKeys {
     }
 
     /// Adds an owner key, or replaces the secret of an existing one.
+    ///
     /// Fails with `Invalid` if the access key is not usable in a signature or the secret is empty.
     pub fn insert(&mut self, access_key: &str, secret: String) -> Result<()> {
         let is_valid = |c: u8| c.is_ascii_alphanumeric() || b"-_.@+=".contains(&c);

@@ -56,6 +56,7 @@ pub struct S3FrontEnd {
 
 impl S3FrontEnd {
     /// Takes a listening socket, whose backlog waits for [`S3FrontEnd::run`]. Needs a runtime.
+    ///
     /// Fails with `Invalid` if there is no key and anonymous access is off, or the socket is
     /// unusable.
     pub fn with_listener(

@@ -137,6 +137,7 @@ impl S3State {
     }
 
     /// Returns the mount that a bucket name refers to.
+    ///
     /// Fails with `InvalidBucketName`, `NoSuchBucket`.
     pub(crate) fn mount_of(&self, bucket: &str) -> Result<MountName, ErrorReply> {
         if MountName::new(bucket).is_err() {

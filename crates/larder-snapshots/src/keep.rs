@@ -40,8 +40,9 @@ impl<'a> CopyKeeper<'a> {
         Self { snapshot_store, path, earlier: OnceCell::new() }
     }
 
-    /// Creates or reuses an entry's copy and records its checksum. Fails with `Stale` or `NotFound`
-    /// if the file has changed.
+    /// Creates or reuses an entry's copy and records its checksum.
+    ///
+    /// Fails with `Stale` or `NotFound` if the file has changed.
     pub(crate) async fn keep(&self, entry: &mut ManifestEntry) -> Result<()> {
         let key = entry.copy_key()?;
         let (version, checksum) = match self.reuse(entry, &key).await? {

@@ -48,8 +48,9 @@ impl SnapshotLease {
         Self { node, clock, random: Random::new(), active: Mutex::default() }
     }
 
-    /// Runs `work` on the copies of snapshot `name` while holding the lease. Fails if the lease is
-    /// already held.
+    /// Runs `work` on the copies of snapshot `name` while holding the lease.
+    ///
+    /// Fails if the lease is already held.
     pub(crate) async fn run_exclusive(
         &self,
         snapshot_store: &SnapshotStore,

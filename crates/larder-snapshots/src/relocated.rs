@@ -33,8 +33,9 @@ const SAMPLED_ENTRIES: usize = 4;
 pub(crate) struct VerificationCache(Arc<FixedCache<(Key, Version), bool, CACHED_RESULTS_MAX>>);
 
 impl SnapshotView {
-    /// Returns the current version of an entry's copy. Fails with `Stale` if its content does not
-    /// match.
+    /// Returns the current version of an entry's copy.
+    ///
+    /// Fails with `Stale` if its content does not match.
     pub(crate) async fn relocated_copy(&self, entry: &ManifestEntry) -> Result<Version> {
         let key = entry.copy_key()?;
         let copy = self.store.stat(&key).await?;

@@ -49,6 +49,7 @@ pub trait SnapshotHost: Debug + Send + Sync {
     fn node(&self) -> u64;
 
     /// Returns the backing store of a mount.
+    ///
     /// Fails with `NotFound` if the mount is unknown.
     fn storage(&self, mount: &MountName) -> Result<MountedStore>;
 
@@ -135,6 +136,7 @@ impl Snapshots {
     }
 
     /// Checks that a snapshot with this name can be created.
+    ///
     /// Fails with `Denied` if the mount is read-only, `AlreadyExists` if the name is or was in use.
     pub fn check_creation<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
@@ -161,6 +163,7 @@ impl Snapshots {
     }
 
     /// Returns a snapshot's description, and mounts the snapshot.
+    ///
     /// Fails with `NotFound` if the snapshot does not exist; also the errors of the store.
     pub fn describe<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<SnapshotInfo>> {
         Box::pin(async move {

@@ -102,8 +102,9 @@ impl SnapshotView {
         status
     }
 
-    /// Checks that an entry is readable by reading its first byte. Fails with `Denied` if it is
-    /// permanently unreadable.
+    /// Checks that an entry is readable by reading its first byte.
+    ///
+    /// Fails with `Denied` if it is permanently unreadable.
     pub(crate) async fn confirm(&self, entry: &ManifestEntry) -> Result<()> {
         self.open(entry, FIRST_BYTE).await?.body.try_for_each(|_| ready(Ok(()))).await
     }

@@ -164,6 +164,7 @@ impl Drop for StateGuard<'_> {
 impl Drafts {
     /// Restores a draft from its journal record, with no open handles. `read_permits` returns the
     /// semaphore of a mount. Must be called inside a Tokio runtime.
+    ///
     /// Fails if the record is damaged, or the staging disk fails.
     pub fn restore(
         &self,

@@ -42,6 +42,7 @@ impl Staging {
 
     /// Links a backing file into the staging directory, until it is dropped or given to
     /// [`Draft::with_backing`]. Blocks, and reads all of it.
+    ///
     /// Fails if the file has been deleted, or the disk fails.
     pub fn link(&self, file: &File) -> Result<StagedFile> {
         let source = format!("/proc/self/fd/{}", file.as_raw_fd());

@@ -72,6 +72,7 @@ impl Claim {
     }
 
     /// Checks that the file may be written.
+    ///
     /// Fails with `AlreadyExists` if the claim was lost.
     pub(crate) fn check_writable(&self, path: &Path) -> Result<()> {
         match *self.0.lock() {
@@ -84,6 +85,7 @@ impl Claim {
     }
 
     /// Checks that the file may be saved.
+    ///
     /// Fails with `AlreadyExists` if the claim was lost after data had been written.
     pub(crate) fn check_savable(&self, path: &Path) -> Result<()> {
         if *self.0.lock() == ClaimState::Lost { Err(name_conflict(path)) } else { Ok(()) }

@@ -76,6 +76,7 @@ struct Pair {
 
 impl DirectoryRename {
     /// Maps a path below the old directory to its new path.
+    ///
     /// Fails if the new key would be too long.
     pub fn new_path(&self, path: &Path) -> Result<Path> {
         below(&self.to, &path.key.as_str()[self.from.key.as_str().len()..])
@@ -86,6 +87,7 @@ impl Staging {
     /// Copies all files, and repeats the copy for files modified in the meantime. Returns the
     /// receipts, indexed by the old keys, or `None` if there are too many files to begin. `check`
     /// can refuse files before they are copied.
+    ///
     /// Fails if the store fails, or another writer has created one of the new names. Some files may
     /// have been copied already.
     pub async fn copy_all<F: Future<Output = Result<()>>>(
@@ -239,6 +241,7 @@ impl Staging {
 
     /// Finishes a rename by removing the originals or, if copying did not complete, rolls it back
     /// by removing the copies. Files that other writers have changed or added stay.
+    ///
     /// Fails if the store fails. The next start retries.
     pub async fn finish_rename(
         &self,

@@ -20,6 +20,7 @@ impl Draft {
     /// Waits until a write or resize that returned `None` can be retried, first downloading the
     /// stored version to the staging disk if necessary. With `length`, the file is also resized, so
     /// that data beyond that length is not downloaded.
+    ///
     /// Fails if reading from the store or writing to the staging disk fails.
     pub async fn ready(
         self: &Arc<Self>,
@@ -79,6 +80,7 @@ impl Draft {
 
 impl Staging {
     /// Copies a version to a file on the staging disk, which is removed when dropped. Blocks.
+    ///
     /// Fails if reading from the store or writing to the staging disk fails.
     pub fn copy_of(&self, file: &StoredFile) -> Result<Arc<StagedFile>> {
         let mut staged = self.create()?;

@@ -176,6 +176,7 @@ pub(crate) struct DraftState {
 
 impl Draft {
     /// Creates a draft for a new, empty file that does not exist in the store.
+    ///
     /// Fails if the file cannot be created on the staging disk.
     pub fn create(
         staging: &Arc<Staging>,
@@ -372,6 +373,7 @@ impl Draft {
     }
 
     /// Registers an open of the draft.
+    ///
     /// Fails with `Stale` if the draft has ended ([`Draft::retire`]) or was abandoned. Its name
     /// then resolves to something else.
     pub fn open(&self, access: OpenMode) -> Result<()> {

@@ -21,6 +21,7 @@ use crate::{
 impl Draft {
     /// Writes `bytes` at `offset`, or else at the end, and first tells `begin` where. Returns
     /// `None` if the write cannot proceed yet; await [`Draft::ready`] and retry.
+    ///
     /// Fails if the staging disk fails, or the draft has lost its claim to its name.
     pub fn write(
         &self,
@@ -310,6 +311,7 @@ impl DraftState {
 }
 
 /// Returns `offset + length`, which must fit in `off_t`.
+///
 /// Fails with `Invalid`, caused by [`io::ErrorKind::FileTooLarge`].
 pub fn checked_end(offset: u64, length: u64) -> Result<u64> {
     let end = offset.checked_add(length).filter(|end| i64::try_from(*end).is_ok());

@@ -59,6 +59,7 @@ pub struct RenameJournal(PathBuf);
 
 impl Staging {
     /// Journals a rename before it starts.
+    ///
     /// Fails if the journal cannot be written to the staging disk.
     pub fn journal_rename(&self, rename: &DirectoryRename) -> Result<RenameJournal> {
         let journal = RenameJournal(self.new_path().with_extension(EXTENSION));
@@ -96,6 +97,7 @@ pub(crate) fn renames_in(staging: &std::path::Path) -> impl Iterator<Item = Dire
 
 impl RenameJournal {
     /// Atomically records the state of the rename.
+    ///
     /// Fails if the journal cannot be written to the staging disk.
     pub fn put(&self, rename: &DirectoryRename) -> Result<()> {
         let text = serde_json::to_vec(rename).map_err(|error| failed(&self.0, error.into()))?;

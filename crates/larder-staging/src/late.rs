@@ -116,6 +116,7 @@ impl Draft {
 
     /// If the next upload is late, or its base is in doubt, checks that the store still has the
     /// version that it replaces. The caller holds the operation lock.
+    ///
     /// Fails with `Stale` if another client has changed the file. The draft is then abandoned.
     pub async fn check_not_superseded(&self) -> Result<()> {
         let has_waited = self.is_queued() && !self.has_fresh_permit();

@@ -55,6 +55,7 @@ impl TimeMatch {
 impl Draft {
     /// Returns the version at the draft's path that its rename may remove: its own, or the one that
     /// it replaces. The store is asked only if the draft can't know.
+    ///
     /// Fails if the store is unavailable.
     pub async fn own_version(&self) -> Result<Option<Version>> {
         let (path, stored, replaces, attempt, is_uncertain) = {

@@ -79,6 +79,7 @@ impl Draft {
 
     /// Replaces the draft's `base` with the version of `next`, unless that would lose data or the
     /// draft has another base by now. Must not be cancelled.
+    ///
     /// Fails if reading from the store or writing to the staging disk fails.
     pub async fn rebase(
         self: &Arc<Self>,
@@ -125,7 +126,9 @@ impl Draft {
     }
 
     /// Makes a draft that was set aside or interrupted read `next`, and returns whether its data
-    /// has changed. Only the latter can be saved again. Fails if the kernel reads it directly.
+    /// has changed. Only the latter can be saved again.
+    ///
+    /// Fails if the kernel reads it directly.
     pub async fn read_stored(&self, next: StoredFile, stat: StatFields) -> Result<bool> {
         let _lock = self.operation_lock.lock().await;
         if self.backing_number().is_some() {

@@ -42,6 +42,7 @@ pub enum UploadKind {
 
 impl Draft {
     /// Uploads the draft's unsaved changes, if any. A removed file is not uploaded.
+    ///
     /// Fails if the store fails. Transient errors are retried a few times first.
     pub async fn save(self: &Arc<Self>, caller: &Caller, trigger: SaveTrigger) -> Result<()> {
         let path = self.path();

@@ -328,6 +328,7 @@ impl StagedFile {
     }
 
     /// Reads at `offset`. Returns fewer bytes than requested only at the end of the file. Blocks.
+    ///
     /// Fails if the disk fails, or `Stale` if the file was purged.
     pub fn read(&self, into: &mut [u8], offset: u64) -> Result<usize> {
         let mut done = 0;

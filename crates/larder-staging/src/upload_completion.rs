@@ -48,6 +48,7 @@ pub struct CompletionLease {
 impl Uploads {
     /// Acquires the lease of an upload, or waits for the outcome of the request that has it.
     /// `on_wait` is called before each wait.
+    ///
     /// Fails with `NotFound` if the upload was aborted; `Unavailable` if its owner does not answer.
     pub async fn acquire_lease(
         self: &Arc<Self>,

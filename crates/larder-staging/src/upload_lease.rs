@@ -216,7 +216,9 @@ impl LeaseTable {
     }
 
     /// Blocks completions of the upload until [`LeaseTable::remove`] is called, and revokes an
-    /// expired lease. Fails if a completion holds a valid lease.
+    /// expired lease.
+    ///
+    /// Fails if a completion holds a valid lease.
     pub(crate) fn begin_abort(&self, id: &str) -> Result<()> {
         let mut leases = self.leases.lock();
         let now = self.clock.elapsed();

@@ -33,11 +33,14 @@ pub trait UploadPeers: Debug + Send + Sync {
     fn local_node(&self) -> u64;
 
     /// Returns the ids of all other members, reachable or not.
+    ///
     /// Fails with `Unavailable` if this node may have peers that it has not discovered yet.
     fn other_nodes(&self) -> Result<Vec<u64>>;
 
-    /// Delivers a message to [`Uploads::serve`] on a node, and returns its reply. Fails with
-    /// `NotFound` if that node is not a member, and with `Unavailable` if it does not respond.
+    /// Delivers a message to [`Uploads::serve`] on a node, and returns its reply.
+    ///
+    /// Fails with `NotFound` if that node is not a member, and with `Unavailable` if it does not
+    /// respond.
     fn call(&self, node: u64, message: Bytes) -> BoxFuture<'_, Result<Bytes>>;
 }
 

@@ -79,6 +79,7 @@ struct RemotePart {
 
 impl Uploads {
     /// Finds the upload with this id and path on any node.
+    ///
     /// Fails with `NotFound` if there is no such upload or its node has left the cluster;
     /// `Unavailable` if its node does not respond.
     pub async fn locate(&self, mount: &MountRecord, id: &str, path: &Path) -> Result<UploadState> {
@@ -120,6 +121,7 @@ impl Uploads {
 
     /// Returns a page of a mount's uploads, and whether more follow. For a shared mount, it covers
     /// all nodes.
+    ///
     /// Fails with `Unavailable` if a member does not respond.
     pub async fn list(
         &self,
@@ -154,6 +156,7 @@ impl Uploads {
     }
 
     /// Aborts an upload.
+    ///
     /// Fails with `AlreadyExists` while the upload is being completed; `Unavailable` if its node
     /// does not respond.
     pub async fn abort(&self, upload: UploadHandle) -> Result<()> {

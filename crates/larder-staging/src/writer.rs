@@ -15,6 +15,7 @@ use crate::{draft::Draft, staging::Staging};
 
 impl Draft {
     /// Authorizes `writer` to modify the draft, and attributes the next upload to them.
+    ///
     /// Fails with `Denied` if `writer` may not write to the draft's current path.
     pub fn authorize_writer(&self, writer: &Caller) -> Result<()> {
         let filesystem = &self.staging.filesystem;

@@ -41,6 +41,7 @@ impl Schema {
 }
 
 /// Returns the ranges of a Parquet file that a query of `columns` reads.
+///
 /// Fails with `Corrupt` if the file has no valid footer, or an error from the store.
 pub async fn column_ranges(
     reader: &TableReader,

@@ -67,6 +67,7 @@ pub struct Snapshot {
 
 impl TableReader {
     /// Resolves a snapshot to its files.
+    ///
     /// Fails with `NotFound` if there is no table, `Unsupported` if it needs a feature that is
     /// unknown here, `Corrupt` if its metadata is, or an error from the store.
     pub fn snapshot<'a>(&'a self, wanted: &'a SnapshotRef) -> BoxFuture<'a, Result<Snapshot>> {
@@ -95,6 +96,7 @@ impl TableReader {
 
 impl Snapshot {
     /// Identifies columns by their current names, and adds those that deletes depend on.
+    ///
     /// Fails with `Invalid` if the table has no such column.
     pub fn columns(&self, names: &[String]) -> Result<Vec<ColumnId>> {
         self.schema.select(names).map_err(|error| error.context(&self.directory))
@@ -112,6 +114,7 @@ impl Snapshot {
 }
 
 /// Returns the directory of the table that `path` names, by that directory or by a metadata file.
+///
 /// Fails with `Invalid` if the key is too long.
 pub fn table_directory(path: &Path) -> Result<Path> {
     let mut key = path.key.as_str().trim_end_matches('/');

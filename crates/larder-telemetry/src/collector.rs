@@ -66,6 +66,7 @@ impl Collector {
     }
 
     /// Sends an encoded export request.
+    ///
     /// Fails with `Unavailable` if a retry may succeed; `Invalid` if the collector rejected the
     /// request.
     pub(crate) async fn export(&self, message: Bytes) -> Result<()> {

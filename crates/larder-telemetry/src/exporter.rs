@@ -72,6 +72,7 @@ struct Exporter {
 
 impl ExportTask {
     /// Enables tracing in `tracker` and starts the export.
+    ///
     /// Fails with `Invalid` if the CA file is unusable.
     pub(crate) fn spawn(
         tracker: &RequestTracker,

@@ -33,6 +33,7 @@ pub struct StoreDescription {
 }
 
 /// Describes the store that `config` refers to.
+///
 /// Fails with `Invalid` if the URI or the endpoint is invalid.
 pub fn describe(config: &StoreConfig, environment: &Environment) -> Result<StoreDescription> {
     let (kind, endpoint, is_immutable) = match MountUri::parse(&config.uri)? {
@@ -49,6 +50,7 @@ pub fn describe(config: &StoreConfig, environment: &Environment) -> Result<Store
 
 /// Returns the canonical form of a mount URI. Two URIs have the same canonical form exactly if they
 /// refer to the same location.
+///
 /// Fails with `Invalid` if `uri` is not a valid mount URI.
 pub fn canonical(uri: &str) -> Result<String> {
     MountUri::parse(uri).map(|location| location.to_string())

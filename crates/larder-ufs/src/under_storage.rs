@@ -124,8 +124,10 @@ pub fn missing_as_outage(error: Error) -> Error {
 #[async_trait]
 pub trait UnderStorage: Send + Sync + Debug {
     /// Returns the metadata and attributes of the file with exactly this key, using one
-    /// unconditional request. Fails with `NotFound` if there is none (a local directory is not a
-    /// file), and with `Unavailable` if the bucket or root directory is missing.
+    /// unconditional request.
+    ///
+    /// Fails with `NotFound` if there is none (a local directory is not a file), and with
+    /// `Unavailable` if the bucket or root directory is missing.
     async fn stat(&self, key: &Key) -> Result<FileStatus>;
 
     /// Reads bytes and metadata in a single response. The store resolves `span` against its current
@@ -134,7 +136,9 @@ pub trait UnderStorage: Send + Sync + Debug {
     async fn read(&self, key: &Key, span: RangeSpec, condition: &Condition) -> Result<ReadOutcome>;
 
     /// Returns the location of part `number` (1-based), or `Ok(None)` if the store does not report
-    /// parts. Fails with `Invalid` if the object has fewer parts.
+    /// parts.
+    ///
+    /// Fails with `Invalid` if the object has fewer parts.
     async fn part(&self, key: &Key, number: u32) -> Result<Option<(FileStatus, PartInfo)>>;
 
     /// Lists one page of keys in byte order. An unknown prefix gives an empty page; a missing

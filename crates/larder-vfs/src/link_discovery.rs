@@ -36,6 +36,7 @@ impl Vfs {
     }
 
     /// Returns whether a version that the kernel takes for a regular file is a link.
+    ///
     /// Fails if the store does not tell; `Stale` if it has another version.
     pub(crate) async fn turns_out_link(&self, path: &Path, status: &FileStatus) -> Result<bool> {
         let mut is_link = self.namespace.is_link_object(path, status);

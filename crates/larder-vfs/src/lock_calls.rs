@@ -67,6 +67,7 @@ impl Vfs {
     }
 
     /// Releases the range of `lock` for its owner, even if this fails.
+    ///
     /// Fails if the file could not be saved, or the lock had lapsed.
     pub async fn unlock(self: &Arc<Self>, request: Request, lock: Lock) -> Result<()> {
         let held = self.locks.held.find(|it| it.is_changed_by(&lock));

@@ -40,6 +40,7 @@ pub struct Opened {
 
 impl Vfs {
     /// Opens the inode `number`.
+    ///
     /// Fails with `Stale` if its name refers to another inode by now. The kernel must then repeat
     /// the lookup and the open, which succeed.
     pub async fn open(

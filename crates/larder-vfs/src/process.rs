@@ -333,7 +333,9 @@ pub(crate) fn report_hidden_writer() {
     HIDDEN_WRITER_SEEN.call_once(|| tracing::warn!("{HIDDEN_WRITER}"));
 }
 
-/// Runs a check that reads /proc. Fails also if it takes too long.
+/// Runs a check that reads /proc.
+///
+/// Fails also if it takes too long.
 pub(crate) async fn inspect(
     clock: &Clock,
     check: impl FnOnce() -> io::Result<bool> + Send + 'static,

@@ -17,6 +17,7 @@ use crate::{
 
 impl Vfs {
     /// Checks that a call has not reached the inode `number` through a name that has changed.
+    ///
     /// Fails with `Stale`, once for each thread. Its next call follows a lookup, or uses a path
     /// that needs none, such as one in /proc or a bind mount.
     pub(crate) async fn check_name(self: &Arc<Self>, request: Request, number: u64) -> Result<()> {
@@ -32,6 +33,7 @@ impl Vfs {
     }
 
     /// Checks that a cached name is not opened by an untraced program, or by a writer in a cluster.
+    ///
     /// Fails with `Stale`. The lookup of the kernel's retry then ends the caching.
     pub(crate) fn check_opener(&self, request: Request, number: u64, writes: bool) -> Result<()> {
         let state = self.caches.lease_used_by(request, number);

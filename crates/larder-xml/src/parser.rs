@@ -35,6 +35,7 @@ type LoadEntity<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl Element {
     /// Parses a document, whose size the caller has limited, and returns its root.
+    ///
     /// Fails if the input is not XML, is truncated or is nested too deeply.
     pub fn parse(document: &[u8]) -> Result<Self, ParseError> {
         Self::parse_at_most(document, usize::MAX)
@@ -67,6 +68,7 @@ impl Element {
 
     /// Parses a trusted local file, and expands the entities that it declares. `load` returns the
     /// text of an external entity by its URI.
+    ///
     /// Fails if the file is malformed, or uses an undeclared, unreadable or recursive entity.
     pub fn parse_with_entities(text: &str, load: LoadEntity<'_>) -> Result<Self, ParseError> {
         let mut parser = Parser { load: Some(load), ..Parser::new() };

@@ -29,6 +29,7 @@ const INLINE_COMMENT: &str =
 const SESSION_TOKEN: &str = "session tokens are not supported; use long-term credentials";
 
 /// Generates Larder's own credentials if the file does not exist yet.
+///
 /// Fails with `Invalid` if the file cannot be written.
 pub(crate) fn ensure_node_credentials(path: &Path) -> Result<()> {
     if path.exists() {
@@ -40,6 +41,7 @@ pub(crate) fn ensure_node_credentials(path: &Path) -> Result<()> {
 }
 
 /// Writes the credentials shared by all nodes of a cluster, derived from the cluster secret.
+///
 /// Fails with `Invalid` if the file cannot be written.
 pub(crate) fn write_cluster_credentials(path: &Path, secret: &ClusterKey) -> Result<()> {
     write_credentials(path, &[secret.derive("s3 access"), secret.derive("s3 secret")].concat())
@@ -66,6 +68,7 @@ pub(crate) fn load_files<'a>(mut files: impl Iterator<Item = &'a PathBuf>) -> Re
 }
 
 /// Adds every profile of a credentials file to `keys`.
+///
 /// Fails with `Invalid`, with file and line, if the file is malformed; `Denied` without read
 /// permission.
 pub(crate) fn add_file(keys: &mut AccessKeys, path: &Path) -> Result<()> {

@@ -47,6 +47,7 @@ pub(crate) struct EffectiveConfig {
 
 impl EffectiveConfig {
     /// Reads the configuration file, then applies environment variables and flags on top.
+    ///
     /// Fails with `Invalid`, with one line per problem.
     pub(crate) fn load(
         global: &GlobalArgs,
@@ -76,6 +77,7 @@ impl EffectiveConfig {
 
     /// Loads the configuration of this server again: the same file, under the same flags and
     /// environment variables.
+    ///
     /// Fails with `Invalid`, with one line per problem.
     pub(crate) fn load_again(&self) -> Result<Self> {
         let not_a_server = || Error::internal("the command line is not that of `larder up`");
@@ -126,6 +128,7 @@ impl EffectiveConfig {
 
 /// Resolves only the state directory, which is all that client commands need. Other configuration
 /// errors are printed as warnings.
+///
 /// Fails with `Invalid` if a configuration error makes the state directory ambiguous.
 pub(crate) fn state_directory(global: &GlobalArgs, sources: &ArgSources) -> Result<PathBuf> {
     let error = match EffectiveConfig::load(global, None, sources) {

@@ -51,6 +51,7 @@ pub(crate) struct StateDirectory {
 
 impl StateDirectory {
     /// Creates the directory if needed and locks it.
+    ///
     /// Fails with `AlreadyExists` if another process holds the lock; `Denied` or `Invalid` if the
     /// directory is unusable.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
@@ -86,6 +87,7 @@ impl StateDirectory {
     }
 
     /// Returns this worker's ID, generating it on first start.
+    ///
     /// Fails with `Invalid` if the file exists but does not contain a valid ID.
     pub(crate) fn worker_id(&self) -> Result<WorkerId> {
         if let Some(id) = read_worker_id(&self.directory)? {
@@ -107,6 +109,7 @@ impl StateDirectory {
     }
 
     /// Persists the sizes chosen for cache directories.
+    ///
     /// Fails with `Invalid` if the file cannot be written.
     pub(crate) fn save_cache_sizes(&self, sizes: &BTreeMap<PathBuf, u64>) -> Result<()> {
         let path = self.path("cache-sizes.json");

@@ -13,6 +13,7 @@ use crate::{
 
 impl Authorizer {
     /// Checks up front that the mount is writable, before a bulk write starts.
+    ///
     /// Fails with `NotFound` for an unknown mount, `Denied` for a read-only mount.
     pub fn check_writable(&self, mount: &MountName) -> Result<()> {
         self.mounts.with_mount(mount, MountRecord::check_writable)?
@@ -46,6 +47,7 @@ impl Authorizer {
     }
 
     /// Checks that Larder may use the mount's own credentials to make changes for this caller.
+    ///
     /// Fails with `Denied` if the mount delegates authorization to its store, which can only
     /// authorize forwarded requests.
     pub fn check_direct_write(&self, caller: &Caller, mount: &MountName) -> Result<()> {
@@ -101,6 +103,7 @@ impl Authorizer {
     }
 
     /// Makes the access decision for every call, before any lookup.
+    ///
     /// Fails with `NotFound` for an unknown mount; `Denied` if permission is missing, or for a
     /// change to a read-only mount.
     fn decide(

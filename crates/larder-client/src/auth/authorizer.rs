@@ -115,6 +115,7 @@ impl Authorizer {
 
     /// Logs a policy decision that the caller has already evaluated, and fails if it is a denial.
     /// Does not create a grant.
+    ///
     /// Fails with `Denied` unless the decision allows the request.
     pub fn enforce_decision(
         &self,
@@ -140,6 +141,7 @@ impl Authorizer {
     }
 
     /// Counts a request against its key's rate limit, and waits until it may proceed.
+    ///
     /// Fails with `Exhausted` if the wait would be too long.
     pub async fn throttle(&self, caller: &Caller) -> Result<()> {
         let Some(identity) = self.identity(caller) else { return Ok(()) };

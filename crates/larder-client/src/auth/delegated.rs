@@ -71,6 +71,7 @@ impl DelegatedAuth {
     }
 
     /// Checks with the store that the caller may read a file, if authorization is delegated.
+    ///
     /// Fails with `Denied` or `NotFound` from the store; `Unavailable` if it gives no usable
     /// response.
     pub async fn authorize_at_store(&self, caller: &Caller, path: &Path) -> Result<()> {

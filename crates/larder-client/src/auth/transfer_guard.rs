@@ -113,6 +113,7 @@ impl TransferGuard {
     }
 
     /// Charges `bytes` to the rate limit, waits if necessary, and rechecks the permission.
+    ///
     /// Fails with `Denied` if the permission was revoked.
     pub(crate) async fn throttle(
         &self,

@@ -61,6 +61,7 @@ impl Visibility {
     }
 
     /// Authorizes the lookup of a name, whose key is given without a final slash.
+    ///
     /// Fails with `Denied` if the caller may see neither a file nor a directory of that name.
     pub async fn authorize_lookup(&self, caller: &Caller, file: &Path) -> Result<LookupGrant> {
         let mut grant = Grant::of(caller);

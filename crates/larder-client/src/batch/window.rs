@@ -77,6 +77,7 @@ where
     }
 
     /// Returns the next entry, or `None` after the last. Not cancel-safe.
+    ///
     /// Fails with `Internal` if the entry's task was aborted.
     pub async fn next(&mut self) -> Result<Option<T>> {
         // Let other tasks run during a long warm batch.

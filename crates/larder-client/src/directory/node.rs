@@ -44,6 +44,7 @@ pub struct DirectoryPage {
 }
 
 /// Returns the path of a directory's child. `Directory` keys end with a slash.
+///
 /// Fails with `Invalid` if the key would exceed the store's length limit.
 pub fn child(directory: &Path, name: &str, node: &Node) -> Result<Path> {
     let slash = if *node == Node::Directory { "/" } else { "" };

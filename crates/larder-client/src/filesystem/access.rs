@@ -21,6 +21,7 @@ impl Filesystem {
     }
 
     /// Authorizes a request, and logs the decision.
+    ///
     /// Fails with `Denied`, with the same message whether or not the target exists.
     pub fn authorize(&self, caller: &Caller, request: &AccessRequest<'_>) -> Result<Grant> {
         self.authorizer.authorize(caller, request)

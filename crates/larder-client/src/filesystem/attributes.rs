@@ -13,6 +13,7 @@ use crate::{Caller, access::Action};
 impl Filesystem {
     /// Fetches the attributes of a file that a stat omits, for [`Attributes::absorb`]. `known` is
     /// its metadata, if any.
+    ///
     /// Fails with `Denied` if the caller may not stat the file; otherwise any error from the store.
     pub async fn look_up_attributes(
         &self,
@@ -35,6 +36,7 @@ impl Filesystem {
     }
 
     /// Describes the store of a mount. A snapshot has the store of its origin.
+    ///
     /// Fails with `NotFound` if there is no such mount.
     pub fn store_profile(&self, mount: &MountName) -> Result<StoreProfile> {
         let mut record = self.mount(mount)?;

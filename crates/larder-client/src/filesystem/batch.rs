@@ -14,6 +14,7 @@ use crate::{
 
 impl Filesystem {
     /// Reserves `bytes` of memory for the request of a batch. Never waits.
+    ///
     /// Fails with `Exhausted` if other batches or readers hold that memory.
     pub fn admit_batch(&self, bytes: u64) -> Result<BatchPermit> {
         self.batches.admit(bytes)

@@ -16,6 +16,7 @@ use crate::{Caller, access::Action, worker_link::with_timeout};
 
 impl Filesystem {
     /// Fetches the current bytes of a file from its store, bypassing the cache.
+    ///
     /// Fails with `Stale` if the version has changed; otherwise any error from the store.
     pub async fn fetch(&self, caller: &Caller, request: FetchRequest) -> Result<FetchReply> {
         let mut access = self.authorizer.admit(caller, Action::Read, &request.path)?;
@@ -34,6 +35,7 @@ impl Filesystem {
     }
 
     /// Loads a file or a part of it on the nodes that own it, in this zone or in another.
+    ///
     /// Fails with `Stale` if the version of a part has changed; otherwise any error from the store.
     pub async fn load(&self, caller: &Caller, request: LoadRequest) -> Result<LoadReply> {
         let mut access = self.authorizer.admit(caller, Action::Read, &request.path)?;
@@ -48,6 +50,7 @@ impl Filesystem {
     }
 
     /// Lists one page of a recursive listing of a directory mount.
+    ///
     /// Fails with `Unsupported` for other mounts; `Denied` for named keys, whose policies may hide
     /// names.
     pub async fn list_tree(

@@ -25,6 +25,7 @@ use crate::{
 impl Filesystem {
     /// Checks that `status` has the same version as cached listings show for this file. A client
     /// may have planned its reads from such a listing.
+    ///
     /// Fails with `Stale` if a cached listing showed a different version.
     pub async fn check_listed(
         &self,
@@ -62,6 +63,7 @@ impl Filesystem {
     }
 
     /// Returns the metadata of a file.
+    ///
     /// Fails with `NotFound` if the mount or the file does not exist; otherwise any error from the
     /// store.
     pub fn stat(
@@ -90,6 +92,7 @@ impl Filesystem {
     }
 
     /// Returns one page of a listing.
+    ///
     /// Fails with `NotFound` for an unknown mount; otherwise any error from the store.
     pub fn list(
         &self,
@@ -101,6 +104,7 @@ impl Filesystem {
 
     /// Returns the byte range of one part of a multipart object; `None` if the store does not
     /// report it.
+    ///
     /// Fails with `Invalid` if the part does not exist; otherwise as [`Filesystem::stat`].
     pub fn part(
         &self,
@@ -163,6 +167,7 @@ impl Filesystem {
 
     /// Starts reading one version of a file. The first bytes are already in flight when this
     /// returns.
+    ///
     /// Fails with `NotFound`, `Denied`, `Unavailable` and others from the store; `Stale` if a
     /// pinned version no longer exists. A later error in the body means that the rest cannot be
     /// read.
@@ -183,6 +188,7 @@ impl Filesystem {
 
     /// Opens the version `status`, which `caller` had open in a previous process. Never contacts
     /// the store. Must be called inside a Tokio runtime.
+    ///
     /// Fails if the mount does not exist, or the caller's policy denies the read.
     pub fn reopen(&self, caller: &Caller, path: &Path, status: FileStatus) -> Result<FileHandle> {
         self.opener.reopen(caller, path, status)
@@ -190,6 +196,7 @@ impl Filesystem {
 
     /// Reads at `offset` into `into` and returns the byte count, which is short only at the end of
     /// the file. Blocks, so call it from a front end's own threads, never from async tasks.
+    ///
     /// Fails with `Stale` if the store no longer has the handle's version and the bytes are not
     /// resident; otherwise any error from the store. A failed read never reports partial success.
     pub fn read_at(&self, handle: &FileHandle, offset: u64, into: &mut [u8]) -> Result<usize> {
@@ -222,6 +229,7 @@ impl Filesystem {
 
     /// Writes an entire file and returns its metadata once the store has it. From then on it is
     /// visible to all readers.
+    ///
     /// Fails with `Denied` for a read-only mount; otherwise any error from the store. The previous
     /// content is unchanged, except after `Unavailable`, when the outcome is unknown.
     pub fn write(

@@ -55,12 +55,14 @@ pub enum LinkContent {
 
 impl Filesystem {
     /// Returns which requests support an atomic create-if-absent for a file of `length` bytes.
+    ///
     /// Fails if the mount does not exist or is read-only.
     pub async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate> {
         self.worker.writes.atomic_create(path, length).await
     }
 
     /// Creates `request.to` atomically, unless the name is in use.
+    ///
     /// Fails with `AlreadyExists` if someone else has created a file or directory of that name;
     /// `Unsupported` if the store cannot check that atomically; otherwise as [`Filesystem::write`].
     pub fn link<'a>(
@@ -107,6 +109,7 @@ impl Filesystem {
     }
 
     /// Takes an unused name with an empty placeholder, which the random number `id` identifies.
+    ///
     /// Fails with `AlreadyExists` if the name is in use; otherwise as [`Filesystem::write`]. After
     /// a transient error, the placeholder may exist.
     pub fn create_placeholder<'a>(

@@ -192,6 +192,7 @@ impl Filesystem {
     }
 
     /// Returns the mount with this name.
+    ///
     /// Fails with `NotFound`, with the existing mounts listed in the message.
     pub fn mount(&self, name: &MountName) -> Result<MountRecord> {
         self.mounts.mount(name)

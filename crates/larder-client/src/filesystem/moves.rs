@@ -32,6 +32,7 @@ const REVERSE_MOVE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Filesystem {
     /// Moves a file by copying it and then removing the source, if it is unchanged.
+    ///
     /// Fails with `Invalid` if both paths name the same file; `Stale` if the source was modified
     /// during the copy, in which case it is kept. Otherwise as [`Filesystem::copy`].
     pub async fn move_to(self: &Arc<Self>, grant: &Grant, from: Path, to: Path) -> Result<Receipt> {
@@ -124,6 +125,7 @@ impl Filesystem {
     }
 
     /// Removes a file unless it has changed. A missing file is not an error.
+    ///
     /// Fails with `Stale` if it has changed; otherwise as [`Filesystem::write`].
     pub async fn remove_unchanged(&self, grant: &Grant, path: Path, seen: Validator) -> Result<()> {
         let removal = Removal { only_if: RemovalCondition::Unchanged(seen), is_bulk: false };

@@ -16,6 +16,7 @@ use crate::{
 
 impl Filesystem {
     /// Drops the cached data of a file or, with `recursive`, of all files under the path's prefix.
+    ///
     /// Fails with `NotFound` for an unknown mount.
     pub async fn free(&self, caller: &Caller, request: FreeRequest) -> Result<FreeReply> {
         self.authorizer.admit(caller, Action::Stat, &request.path)?;
@@ -23,6 +24,7 @@ impl Filesystem {
     }
 
     /// Describes the cached state of a file, without contacting the store.
+    ///
     /// Fails with `NotFound` for an unknown mount.
     pub async fn explain(&self, caller: &Caller, path: &Path) -> Result<Explanation> {
         self.authorizer.admit(caller, Action::Stat, path)?;
@@ -59,6 +61,7 @@ impl Filesystem {
 
     /// Hands resident data over to other nodes and reports progress. See
     /// [`larder_protocol::wire::service::AdminService::leave`].
+    ///
     /// Fails with `Unsupported` if there is no other node.
     pub async fn leave(&self, is_watched: bool) -> Result<LeaveReport> {
         with_timeout(&self.clock, self.worker.admin.leave(is_watched)).await
@@ -66,12 +69,14 @@ impl Filesystem {
 
     /// Applies a management request to one of the local worker's cache directories, and returns the
     /// disk reports.
+    ///
     /// Fails if the directory is unknown or its disk is unusable.
     pub async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>> {
         with_timeout(&self.clock, self.worker.admin.cache(request)).await
     }
 
     /// Returns the worker's status report.
+    ///
     /// Fails with `Unavailable` if the worker does not respond.
     pub async fn report(&self) -> Result<WorkerReport> {
         with_timeout(&self.clock, self.worker.admin.report()).await

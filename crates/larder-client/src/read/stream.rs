@@ -22,6 +22,7 @@ pub struct ReadStream {
 
 impl ReadStream {
     /// Returns the next bytes of `head.range`, or `None` at the end.
+    ///
     /// Fails if the remaining bytes cannot be read, or do not arrive within
     /// [`crate::filesystem::REPLY_WAIT_MAX`].
     pub async fn next(&mut self) -> Result<Option<BodyBytes>> {

@@ -51,6 +51,7 @@ pub(super) fn encode(index: usize, answer: Result<PeerAnswer>) -> Result<[Bytes;
 }
 
 /// Reads and verifies one record. Returns the index of its call, and the answer.
+///
 /// Fails with `Corrupt` if the record is malformed or fails its checksum; `Unavailable` if it is
 /// truncated.
 pub(crate) async fn read(

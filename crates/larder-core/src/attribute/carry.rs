@@ -158,6 +158,7 @@ impl Route {
     }
 
     /// Returns the attributes for a copy of a file that has `source`.
+    ///
     /// Fails with `Unsupported` if the copy would lose protection.
     pub fn carry(
         &self,
@@ -295,6 +296,7 @@ impl Carried {
     }
 
     /// Returns all that a new copy with the attributes `found` has lost.
+    ///
     /// Fails with `Unsupported` if that includes protection.
     pub fn check(self, found: &Attributes) -> Result<Vec<Attribute>> {
         let mut lost = self.missing_in(found);

@@ -53,6 +53,7 @@ pub struct NodePlugin {
 
 impl NodePlugin {
     /// Runs the plugin and its keeper until `stop` is set. Blocks.
+    ///
     /// Fails with `Invalid` for a wrong kubelet directory, `AlreadyExists` if the port or the
     /// keeper is taken.
     pub fn run(self, stop: &AtomicBool) -> Result<()> {

@@ -13,7 +13,9 @@ use super::{JOB_USER, Volumes};
 const LOAD_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Volumes {
-    /// Returns the load that `request` asks for, if any. Fails if `key` may not have it.
+    /// Returns the load that `request` asks for, if any.
+    ///
+    /// Fails if `key` may not have it.
     pub(super) async fn plan_load(
         &self,
         key: &Arc<str>,

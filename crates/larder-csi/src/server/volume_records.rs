@@ -52,7 +52,9 @@ impl VolumeRecord {
         Self { format: FORMAT, capacity }
     }
 
-    /// Asks the store, not the cache. Fails with `Unsupported` if the file is not a record.
+    /// Asks the store, not the cache.
+    ///
+    /// Fails with `Unsupported` if the file is not a record.
     pub(super) async fn read(filesystem: &Filesystem, path: &Path) -> Result<Option<Self>> {
         // Otherwise a mount that this node lacks would look like a volume that is gone.
         filesystem.mount(&path.mount)?;

@@ -343,8 +343,9 @@ pub(crate) struct TestMount {
     pub(crate) directory: tempfile::TempDir,
 }
 
-/// Returns whether to run tests that mount. Panics if FUSE is unavailable, unless
-/// `LARDER_TEST_NO_FUSE` is set.
+/// Returns whether to run tests that mount.
+///
+/// Panics if FUSE is unavailable, unless `LARDER_TEST_NO_FUSE` is set.
 pub(crate) fn can_mount() -> bool {
     if std::env::var_os("LARDER_TEST_NO_FUSE").is_some() {
         eprintln!("SKIPPED: LARDER_TEST_NO_FUSE is set");

@@ -42,6 +42,7 @@ struct SocketFile(PathBuf);
 
 impl ControlFrontEnd {
     /// Creates the socket and sets its directory to mode 0700.
+    ///
     /// Fails with `AlreadyExists` if a running process listens on `path`; `Invalid` if the socket
     /// can't be created.
     pub async fn bind(path: &Path) -> Result<Self> {

@@ -184,7 +184,9 @@ impl HubApi {
         Ok(current.into_iter().flatten().filter(is_visible).collect())
     }
 
-    /// Resolves a mount to its current commit. Fails for a mount of only a part of the repository.
+    /// Resolves a mount to its current commit.
+    ///
+    /// Fails for a mount of only a part of the repository.
     async fn current(
         &self,
         filesystem: &Arc<Filesystem>,

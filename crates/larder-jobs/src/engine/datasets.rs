@@ -40,7 +40,9 @@ impl Jobs {
         pins
     }
 
-    /// Releases the pins at and below `path`, and returns them. Fails if there are none.
+    /// Releases the pins at and below `path`, and returns them.
+    ///
+    /// Fails if there are none.
     pub async fn release_pins(&self, path: &Path) -> Result<Vec<PinReport>> {
         let mut pins = self.pins();
         pins.retain(|it| it.path.parse().is_ok_and(|it| is_within(&it, path)));

@@ -48,8 +48,9 @@ pub fn removes_files(work: &JobKind) -> bool {
 }
 
 impl Scheduler {
-    /// Returns `spec` without full paths. Fails with `Invalid` if one is ambiguous or outside the
-    /// job.
+    /// Returns `spec` without full paths.
+    ///
+    /// Fails with `Invalid` if one is ambiguous or outside the job.
     pub(crate) async fn resolve_full_paths(&self, uid: u32, mut spec: JobSpec) -> Result<JobSpec> {
         let options = &mut spec.options;
         if options.include.is_empty() && options.exclude.is_empty() && !spec.has_full_paths {

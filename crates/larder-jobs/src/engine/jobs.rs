@@ -53,6 +53,7 @@ pub struct Jobs(pub(crate) Arc<Scheduler>);
 
 impl Jobs {
     /// Loads the persisted jobs. Nothing runs until [`Jobs::spawn`] is called.
+    ///
     /// Fails if the job directory cannot be read.
     pub fn open(config: JobsConfig) -> Result<Self> {
         let JobsConfig { id, directory, filesystem, seams } = config;
@@ -118,6 +119,7 @@ impl Jobs {
     }
 
     /// Returns the report for one job, by id or id prefix.
+    ///
     /// Fails with `NotFound` if no job matches, `Invalid` if several do.
     pub fn report(&self, id: &str) -> Result<JobReport> {
         let id = self.0.registry.find(id)?;
@@ -172,6 +174,7 @@ impl Jobs {
 
     /// Streams the per-file report until the job finishes, one JSON
     /// [`FileResult`](larder_protocol::wire::job::FileResult) per file.
+    ///
     /// Fails with `Invalid` if the job has no per-file report; otherwise see [`Jobs::report`].
     pub fn files(&self, id: &str) -> Result<BoxStream<'static, Result<Bytes>>> {
         let job = self.report(id)?.job;
@@ -186,7 +189,9 @@ impl Jobs {
 }
 
 impl Scheduler {
-    /// Waits until a job has ended. Fails if the node shuts down first.
+    /// Waits until a job has ended.
+    ///
+    /// Fails if the node shuts down first.
     async fn wait_while_open(&self, id: &str) -> Result<()> {
         let mut is_closed = self.is_closed.subscribe();
         tokio::select! {

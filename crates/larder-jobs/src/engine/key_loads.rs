@@ -28,6 +28,7 @@ pub struct KeyLoad<'a> {
 
 impl Jobs {
     /// Returns the job that `load` asks for.
+    ///
     /// Fails with `Denied` if the key may not read all of the directory, or may not pin it.
     pub async fn plan_key_load(&self, load: KeyLoad<'_>) -> Result<JobSpec> {
         let KeyLoad { key, caller, path, pin_seconds } = load;
@@ -51,6 +52,7 @@ impl Jobs {
     }
 
     /// Starts the job that `load` asks for as the user `uid`, or returns it if it is running.
+    ///
     /// Fails like [`Self::plan_key_load`], or with `Exhausted` if too many loads are running.
     pub async fn start_key_load(&self, uid: u32, load: KeyLoad<'_>) -> Result<JobReport> {
         let spec = self.plan_key_load(load).await?;

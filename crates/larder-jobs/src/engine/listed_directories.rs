@@ -10,6 +10,7 @@ use crate::location::directory::Location;
 const ADDED_MAX: usize = 2_000_000;
 
 /// Returns `keys` with the files below each one that ends with a slash in its place.
+///
 /// Fails with `NotFound` if such a directory has none, and with `Invalid` if they are too many.
 pub(super) async fn expand_directories(top: &Location, keys: Vec<String>) -> Result<Vec<String>> {
     let length_max = keys.len() + ADDED_MAX;

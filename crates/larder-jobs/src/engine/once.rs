@@ -18,6 +18,7 @@ const GOSSIP_TIME: Duration = Duration::from_secs(4);
 
 impl Jobs {
     /// Starts a job, unless the same one is running or has begun within `interval`.
+    ///
     /// Fails like [`Jobs::start`].
     pub async fn start_once(&self, uid: u32, spec: JobSpec, interval: Duration) -> Result<()> {
         let scheduler = &self.0;

@@ -56,6 +56,7 @@ impl JobSpec {
     }
 
     /// Validates the spec as far as possible without contacting a store.
+    ///
     /// Fails with `Invalid`, with a one-line message.
     pub fn validate(&self) -> Result<()> {
         let Self { work, options, files, .. } = self;
@@ -97,6 +98,7 @@ impl JobSpec {
 
 impl Jobs {
     /// Starts a job. It is persisted before this returns.
+    ///
     /// Fails with a one-line message if the job cannot run at all.
     pub async fn start(&self, uid: u32, spec: JobSpec) -> Result<JobReport> {
         // Users load a directory again because it has changed, which no rule may hide from a node.
@@ -209,6 +211,7 @@ impl Jobs {
     /// Starts a job that retries the failed files of job `id`. If some failures were not recorded
     /// by name, or other work remains, the new job goes through all files again and skips those
     /// that are up to date.
+    ///
     /// Fails with `Invalid` if the job has not finished, no file failed, or only another node can
     /// run it.
     pub async fn retry(&self, uid: u32, id: &str, names_files: bool) -> Result<JobReport> {

@@ -51,6 +51,7 @@ impl FileWork for Scanner {
 }
 
 /// Reads an entire file and verifies its checksum. Returns whether the store reported one.
+///
 /// Fails with `Corrupt` if the content does not match the checksum.
 async fn scan(task: &Task, file: &Entry) -> Result<bool> {
     let _permit = task.acquire_permit().await;

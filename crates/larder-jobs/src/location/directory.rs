@@ -223,7 +223,9 @@ impl Location {
         Ok((parent, name.to_owned()))
     }
 
-    /// Reads the listed version of a file. Fails with `Stale` if it has changed.
+    /// Reads the listed version of a file.
+    ///
+    /// Fails with `Stale` if it has changed.
     pub(crate) async fn read(&self, entry: &Entry) -> Result<FetchReply> {
         self.read_for(None, entry).await
     }
@@ -370,13 +372,17 @@ impl Location {
         removed.map_err(|error| if error.kind() == ErrorKind::Stale { modified() } else { error })
     }
 
-    /// Removes a listed file. Fails with `Stale` if it was modified since.
+    /// Removes a listed file.
+    ///
+    /// Fails with `Stale` if it was modified since.
     pub(crate) async fn remove_unchanged(&self, listed: &Entry) -> Result<()> {
         let Some(now) = self.stat_unchanged(listed).await? else { return Ok(()) };
         self.remove(&now, RemovalCondition::JustSeen(now.status.version.clone())).await
     }
 
-    /// Stats a listed file that is about to be removed. Fails with `Stale` if it was modified.
+    /// Stats a listed file that is about to be removed.
+    ///
+    /// Fails with `Stale` if it was modified.
     pub(crate) async fn stat_unchanged(&self, listed: &Entry) -> Result<Option<Entry>> {
         let Some(now) = self.stat(&listed.key).await? else { return Ok(None) };
         // Skip the modification check for directories, because the job's own removals change them.
@@ -396,8 +402,9 @@ impl Location {
             && (!before.version.is_known() || now.version == before.version || is_relinked())
     }
 
-    /// Returns a listed file's metadata including its attributes. Fails with `Stale` if it has
-    /// changed.
+    /// Returns a listed file's metadata including its attributes.
+    ///
+    /// Fails with `Stale` if it has changed.
     pub(crate) async fn full_status(&self, listed: &Entry) -> Result<FileStatus> {
         if listed.status.attributes.is_some() {
             return Ok(listed.status.clone());

@@ -66,6 +66,7 @@ struct Rule {
 
 impl Filter {
     /// Compiles the filters of a job started at `began`. `roots` are the paths of its directories.
+    ///
     /// Fails with `Invalid` if a filter is malformed.
     pub(crate) fn new(options: &JobOptions, began: UnixMillis, roots: &[String]) -> Result<Self> {
         let patterns = || options.include.iter().chain(&options.exclude);

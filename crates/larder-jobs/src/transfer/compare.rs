@@ -22,6 +22,7 @@ const DIRECT_READ_MAX: u64 = 1 << 20;
 const SAMPLE: u64 = 256 << 10;
 
 /// Compares a file with its copy, by the checksums of their stores if possible.
+///
 /// Fails with `Corrupt` if they differ; otherwise the error from reading either one.
 pub(crate) async fn compare(
     task: &Task,

@@ -111,6 +111,7 @@ impl MatchPolicy {
 impl Copier {
     /// Compares a source file with the existing file at its destination. Their attributes count
     /// whenever the listings do not decide, and always for a move and for `--checksum`.
+    ///
     /// Fails with `Stale` if the destination is a newer file that another writer created during the
     /// job.
     pub(crate) async fn match_existing(

@@ -84,6 +84,7 @@ impl Copier {
     }
 
     /// Returns the attributes that go with the source because the destination cannot hold them.
+    ///
     /// Fails if the copy lacks protection, or anything that the source has gained since.
     async fn lost_attributes(&self, from: &Entry, copy: &Entry) -> Result<Vec<Attribute>> {
         if from.is_marker() {

@@ -150,8 +150,10 @@ pub(crate) fn create_private(root: &Path, file: &Path, how: &mut OpenOptions) ->
     how.open(file)
 }
 
-/// Creates the folder of `file`. Fails if the cache directory was removed or unmounted, because
-/// pages without a format file would be refused at the next start.
+/// Creates the folder of `file`.
+///
+/// Fails if the cache directory was removed or unmounted, because pages without a format file would
+/// be refused at the next start.
 pub(crate) fn create_parent(root: &Path, file: &Path) -> io::Result<()> {
     if !root.join("format").try_exists()? {
         return Err(io::Error::other("it was removed, emptied or unmounted"));

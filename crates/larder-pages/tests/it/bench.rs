@@ -188,7 +188,9 @@ fn files_in(folder: &Path) -> Vec<(PathBuf, u64)> {
     sizes.collect()
 }
 
-/// Polls until `holds` returns true. Panics after [`TIMEOUT`].
+/// Polls until `holds` returns true.
+///
+/// Panics after [`TIMEOUT`].
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let clock = larder_core::Clock::system();
     while !holds() {

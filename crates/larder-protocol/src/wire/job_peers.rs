@@ -35,6 +35,7 @@ pub trait JobUpdateListener: Debug + Send + Sync {
     fn on_update(&self, update: JobUpdate);
 
     /// Returns a part of a serialized file list, which is empty at the end of the list.
+    ///
     /// Fails if this node does not have the list.
     async fn file_list_part(&self, request: FileListRequest) -> Result<String>;
 }
@@ -59,10 +60,12 @@ pub trait JobPeers: Debug + Send + Sync {
     fn instance(&self) -> u64;
 
     /// Sends an update to a peer.
+    ///
     /// Fails if the peer is unreachable or does not support jobs.
     async fn send_update(&self, node: WorkerId, update: &JobUpdate) -> Result<()>;
 
     /// Calls [`JobUpdateListener::file_list_part`] on a peer.
+    ///
     /// Fails if the peer is unreachable or does not have the list.
     async fn fetch_file_list(&self, node: WorkerId, request: &FileListRequest) -> Result<String>;
 }

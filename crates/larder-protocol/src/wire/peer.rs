@@ -226,6 +226,7 @@ pub enum PeerResponse {
 #[async_trait]
 pub trait PeerService: Debug + Send + Sync {
     /// Handles a request using the local cache and the store, without contacting other nodes.
+    ///
     /// Fails if the mount points to a different location on this node, or the store request fails.
     async fn handle_request(&self, request: PeerRequest) -> Result<PeerResponse>;
 
@@ -298,6 +299,7 @@ pub trait Peers: Debug + Send + Sync {
     fn successor(&self, slot: Slot) -> Option<WorkerId>;
 
     /// Reads a range from a peer.
+    ///
     /// Fails if the peer is unreachable, rejects the request or lacks the data. The caller can fall
     /// back to the store.
     async fn read(&self, node: WorkerId, request: PieceRequest) -> Result<PieceReply>;

@@ -148,9 +148,11 @@ pub trait FreshnessService: Send + Sync + Debug {
     /// Never queries the store.
     fn stale_status(&self, path: &Path) -> Option<FileStatus>;
     /// Checks that the version in `status` is consistent with earlier listings, because query
-    /// engines plan their reads from listings. Fails with `Stale` if a cached listing returned a
-    /// different version of this file, and no later listing has returned the version in `status`.
-    /// A read of a range also fails, once, if it has found a version that was cached replaced.
+    /// engines plan their reads from listings.
+    ///
+    /// Fails with `Stale` if a cached listing returned a different version of this file, and no
+    /// later listing has returned the version in `status`. A read of a range also fails, once, if
+    /// it has found a version that was cached replaced.
     async fn check_listed(&self, path: &Path, status: &FileStatus, span: RangeSpec) -> Result<()>;
     /// Returns for how much longer metadata that is `age` old may be cached. The key of a directory
     /// is empty or ends with a slash.

@@ -190,6 +190,7 @@ impl AccessControl {
     /// Returns the identity of a caller who signed a request. `credentials` are those of the named
     /// key that the caller used, either directly or through temporary credentials. Pass `None` if
     /// the temporary credentials were derived from owner credentials.
+    ///
     /// Fails with `Invalid` if the session policy can't be parsed.
     pub fn signer_identity(
         &self,

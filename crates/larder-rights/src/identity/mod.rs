@@ -252,6 +252,7 @@ impl Identity {
     }
 
     /// Charges one request to the rate limit, and returns how long the request must wait.
+    ///
     /// Fails with `Exhausted` if the wait would exceed `max_wait`.
     pub fn throttle_request(&self, clock: &Clock, max_wait: Duration) -> Result<Duration> {
         let Some((key, rate)) = self.key().zip(self.limits().requests_per_second) else {

@@ -28,6 +28,7 @@ enum LegacyMessage {
 
 impl ReplicatedKeyStore {
     /// Answers a message from a node whose release has no replicator.
+    ///
     /// Fails if the message can't be decoded or applied.
     pub async fn handle_legacy(self: Arc<Self>, message: Value) -> Result<Value> {
         match serde_json::from_value(message).map_err(|_| unsupported_message())? {

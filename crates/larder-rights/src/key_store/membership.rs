@@ -50,6 +50,7 @@ impl ReplicatedKeyStore {
     }
 
     /// Removes dead nodes from the cluster, so that changes no longer need their confirmation.
+    ///
     /// Fails with `NotFound` for an unknown node and `Invalid` for a live one. In both cases no
     /// node is removed.
     pub async fn forget_nodes(&self, names: &[String]) -> Result<Vec<ForgottenNode>> {

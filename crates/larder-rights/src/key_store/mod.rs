@@ -77,6 +77,7 @@ pub struct ReplicatedKeyStore {
 
 impl ReplicatedKeyStore {
     /// Opens the key store, loading `file` if it exists, and registers it with `replicator`.
+    ///
     /// Fails if the file exists but can't be read.
     pub fn open(file: PathBuf, node: String, replicator: &Arc<Replicator>) -> Result<Arc<Self>> {
         let clock = replicator.clock().clone();
@@ -119,6 +120,7 @@ impl ReplicatedKeyStore {
     }
 
     /// Fetches and applies the changes that this node missed while it was down.
+    ///
     /// Fails if a pending purge fails.
     pub async fn catch_up(&self) -> Result<()> {
         self.fetch_changes().await;

@@ -77,6 +77,7 @@ impl PurgeReceipt {
 impl ReplicatedKeyStore {
     /// Purges a file and everything below it on all nodes. Unreachable nodes run the purge when
     /// they return.
+    ///
     /// Fails if too many different paths have been purged.
     pub async fn purge(&self, path: &Path) -> Result<PurgeReceipt> {
         let path = path.to_string();

@@ -47,6 +47,7 @@ pub(super) struct ArnTarget {
 
 impl Policy {
     /// Parses the policy of the key `user`. Statement names are prefixed with `label`.
+    ///
     /// Fails with `Invalid`, with a message that gives the location of the problem.
     pub fn parse(text: &str, user: &str, label: &str) -> Result<Self> {
         let json = StrictJson::parse(text)?;

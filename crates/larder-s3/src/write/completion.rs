@@ -167,6 +167,7 @@ impl Completion {
     }
 
     /// Returns the version that an earlier completion wrote, if this request is a retry of it.
+    ///
     /// Fails for a different request.
     fn replay(&self, completed: CompletedUpload) -> Result<Version, ErrorReply> {
         match completed.fingerprint.is_none_or(|it| it == self.fingerprint()) {

@@ -149,7 +149,9 @@ fn check_browser_write<T>(request: &S3Request<T>) -> Result<(), ErrorReply> {
     Ok(())
 }
 
-/// Returns the record of the request's mount. Fails for a write to a read-only mount.
+/// Returns the record of the request's mount.
+///
+/// Fails for a write to a read-only mount.
 pub(crate) fn target_mount(
     state: &S3State,
     call: &S3Call,

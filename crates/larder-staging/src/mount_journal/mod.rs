@@ -117,6 +117,7 @@ impl MountJournal {
     }
 
     /// Opens the journal of a process that has exited, and returns its records.
+    ///
     /// Fails if the journal has another version, is damaged, or was marked as unusable.
     pub fn open(journal: OwnedFd) -> Result<(Self, Records)> {
         let file = File::from(journal);
@@ -210,6 +211,7 @@ impl Drop for Slot {
 
 impl Record {
     /// Verifies and decodes the record.
+    ///
     /// Fails with `Corrupt` if the checksum is wrong, or the record does not hold exactly one `T`.
     pub fn read<T: JournalField>(&self) -> Result<T> {
         self.read_with(T::decode)

@@ -35,6 +35,7 @@ pub(crate) struct OpenAdapterUpload {
 
 impl OpenAdapterUpload {
     /// Begins the upload. `share` and `write_permits` are those of the mount.
+    ///
     /// Fails with `Unsupported` if the file must be written as one body.
     pub(crate) async fn begin(
         store: &PrefixedStore,

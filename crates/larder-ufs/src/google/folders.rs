@@ -64,7 +64,9 @@ impl Google {
         Ok(*self.has_hierarchy.get_or_init(|| is_enabled))
     }
 
-    /// Renames the folder `from`. Fails with `Internal` if the rename may still be running.
+    /// Renames the folder `from`.
+    ///
+    /// Fails with `Internal` if the rename may still be running.
     pub(super) async fn rename_folder(&self, from: &str, to: &str) -> Result<()> {
         let source = format!("folders/{}", encode_component(&format!("{from}/")));
         let target = format!("folders/{}", encode_component(&format!("{to}/")));

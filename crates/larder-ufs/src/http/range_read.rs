@@ -123,8 +123,9 @@ impl RangeRead<'_> {
     }
 
     /// Evaluates the read's precondition against `status`. Returns `Unchanged` if the caller
-    /// already has this version, and `None` if the read should proceed. Fails with `Stale` if a
-    /// different version was required.
+    /// already has this version, and `None` if the read should proceed.
+    ///
+    /// Fails with `Stale` if a different version was required.
     pub(crate) fn check_condition(&self, status: &FileStatus) -> Result<Option<ReadOutcome>> {
         match self.condition {
             Condition::Match(version) if *version != status.version => {

@@ -11,6 +11,7 @@ use super::verifier::{TrustedCertificates, is_about_issuer};
 
 /// Builds the TLS client configuration. Missing system certificates are not an error: plain HTTP
 /// needs none, and HTTPS then fails with a clear error from rustls.
+///
 /// Fails with `Invalid` if `ca_file` cannot be read or holds no valid certificate.
 pub fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();

@@ -20,6 +20,7 @@ pub struct DocumentClient(StoreHttpClient);
 
 impl DocumentClient {
     /// Creates a client that trusts the system's certificate authorities and those in `ca_file`.
+    ///
     /// Fails if `ca_file` cannot be read.
     pub fn new(ca_file: Option<PathBuf>, clock: Clock) -> Result<Self> {
         let proxies = Proxies::for_stores(&Environment::from_process());
@@ -42,6 +43,7 @@ impl DocumentClient {
     }
 
     /// Downloads a document, and sends the bearer token if one is given.
+    ///
     /// Fails if the request is unsuccessful or takes longer than five seconds.
     pub async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes> {
         let mut request = Request::new(Bytes::new());

@@ -59,6 +59,7 @@ impl ReplacedFile {
 
     /// Applies the inherited owner, permissions and extended attributes to `new`. `requested` is
     /// the mode sent with the write, if any, which applies in full if `is_exact`.
+    ///
     /// Fails with `ACCESS` if the original owner could lose read access to the file.
     pub(super) fn apply_to(
         &self,

@@ -38,6 +38,7 @@ pub struct Compatibility {
 
 impl MountedStore {
     /// Runs the conformance suite below a scratch prefix, and removes what it has written.
+    ///
     /// Fails if objects might have to stay in an S3 store, or its probes are inconclusive. The
     /// suite then does not run.
     pub async fn test_compatibility(&self) -> Result<Compatibility> {

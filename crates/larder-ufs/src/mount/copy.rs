@@ -62,6 +62,7 @@ impl MountedStore {
     }
 
     /// Copies one version of a file server-side, from a mount at the same endpoint.
+    ///
     /// Fails with `Unsupported` between two directories, or between a directory and a bucket;
     /// otherwise see [`crate::UnderStorage::copy`].
     pub async fn copy_from(
@@ -88,6 +89,7 @@ impl MountedStore {
 
     /// Like [`MountedStore::copy_from`] within this mount, for a store that makes no copies and a
     /// destination that no cache knows of.
+    ///
     /// Fails with `Stale` if the source has changed; otherwise see [`crate::UnderStorage::write`].
     pub async fn stream_from(&self, from: CopyOrigin<'_>, to: &Key) -> Result<FileStatus> {
         let CopyOrigin { key, status, attributes, urgency, .. } = from;

@@ -62,6 +62,7 @@ impl StoreContext {
 
 /// Opens the store of a mount using the environment of this process. No request is sent, so a
 /// missing bucket or directory is only detected on first use.
+///
 /// Fails with `Invalid` if the URI or a setting is invalid.
 pub fn open(
     config: &StoreConfig,
@@ -72,6 +73,7 @@ pub fn open(
 }
 
 /// Like [`open`], but with an explicit environment.
+///
 /// Fails with `Invalid` if the URI or a setting is invalid.
 pub fn open_in(
     environment: &Environment,

@@ -14,6 +14,7 @@ use crate::{
 
 impl MountedStore {
     /// Removes a file. A missing file is not an error.
+    ///
     /// Fails with `Stale` if the condition does not hold; otherwise see
     /// [`crate::UnderStorage::delete`].
     pub async fn remove(

@@ -135,6 +135,7 @@ impl MountedStore {
     }
 
     /// Forwards an S3 request to the store and returns its response, whatever the status.
+    ///
     /// Fails with `Unsupported` if this is not an S3 store. Also fails if the store does not
     /// respond or the request body is cut off.
     pub async fn forward(&self, mut request: PassthroughRequest) -> Result<PassthroughResponse> {
@@ -188,6 +189,7 @@ impl MountedStore {
 
     /// Uploads the parts of a large file that the store does not have yet. The file is invisible
     /// until it is completed, and an interrupted upload can be resumed.
+    ///
     /// Fails with `Unsupported` if the store has no multipart uploads; otherwise any error from the
     /// store or the source.
     pub async fn send_missing(&self, key: &Key, file: &ResumableFile<'_>) -> Result<ReadyUpload> {
@@ -210,6 +212,7 @@ impl MountedStore {
     }
 
     /// Aborts a multipart upload and frees its parts.
+    ///
     /// Fails with `Unsupported` if the store has no multipart uploads.
     pub async fn abort_upload(&self, key: &Key, upload: &str) -> Result<()> {
         self.s3()?.0.abort_resumable(key, upload).await
@@ -243,6 +246,7 @@ impl MountedStore {
     }
 
     /// Reads or creates symbolic links in a local directory, or renames an entry.
+    ///
     /// Fails with `Unsupported` if the store does not support the operation; otherwise any file
     /// system error.
     pub async fn namespace_call(
@@ -271,6 +275,7 @@ impl MountedStore {
     }
 
     /// Lists one page of a directory tree for a job.
+    ///
     /// Fails with `Unsupported` if the store is not a local directory; otherwise any file system
     /// error.
     pub async fn list_tree(&self, request: TreeRequest) -> Result<TreePage> {

@@ -11,6 +11,7 @@ use crate::{NewFile, WritePrecondition};
 impl MountedStore {
     /// Writes `key` if it has the version `expected`, or is absent if there is none. Returns
     /// whether it did. See [`Self::can_swap`].
+    ///
     /// Fails if the store fails. It may have written the object.
     pub async fn swap(
         &self,
@@ -35,8 +36,9 @@ impl MountedStore {
         }
     }
 
-    /// Returns whether an object store enforces the conditions of a swap. On S3 that is tested
-    /// with the object `scratch`, which stays, so that several nodes can test at once.
+    /// Returns whether an object store enforces the conditions of a swap. On S3 that is tested with
+    /// the object `scratch`, which stays, so that several nodes can test at once.
+    ///
     /// Fails if the store fails, or denies the creation of `scratch`.
     pub async fn can_swap(&self, scratch: &Key) -> Result<bool> {
         match self.test_swaps(scratch).await {

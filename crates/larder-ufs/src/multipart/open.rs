@@ -67,7 +67,9 @@ impl<T: Clone> SentParts<T> {
         Ok(())
     }
 
-    /// Returns the parts in order. Fails unless they are all `length` bytes of the file `what`.
+    /// Returns the parts in order.
+    ///
+    /// Fails unless they are all `length` bytes of the file `what`.
     pub(crate) fn manifest(&self, length: u64, what: &str) -> Result<Vec<T>> {
         let sent = self.0.lock();
         let mut end = 0;

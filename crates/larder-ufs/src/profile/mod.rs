@@ -119,6 +119,7 @@ impl Profile {
 
 impl ProfileKeys {
     /// Reads a profile's keys from the credentials file.
+    ///
     /// Fails if the access key id has no secret key.
     pub(crate) fn from_credentials_file(
         name: &str,
@@ -129,6 +130,7 @@ impl ProfileKeys {
     }
 
     /// Reads a profile's keys from the config file.
+    ///
     /// Fails if the access key id has no secret key.
     pub(crate) fn from_config_file(
         name: &str,

@@ -85,8 +85,9 @@ impl S3Store {
         }
     }
 
-    /// Deletes an object if it has `version`. Fails with `Stale` if the store finds a different
-    /// version.
+    /// Deletes an object if it has `version`.
+    ///
+    /// Fails with `Stale` if the store finds a different version.
     pub(super) async fn remove_version(&self, key: &Key, version: &Version) -> Result<()> {
         if !self.capabilities.is_missing(MissingCapability::RemovalConditions)
             && !key.name().ends_with('/')

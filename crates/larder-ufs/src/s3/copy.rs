@@ -237,7 +237,9 @@ impl S3Store {
         Ok(version.zip(copy.text("LastModified").and_then(date)))
     }
 
-    /// Copies in parts and returns the ETag. Fails unless the source has the version in `from`.
+    /// Copies in parts and returns the ETag.
+    ///
+    /// Fails unless the source has the version in `from`.
     async fn copy_parts(
         &self,
         from: CopySource<'_>,

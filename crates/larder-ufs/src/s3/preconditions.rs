@@ -149,6 +149,7 @@ impl S3Store {
     }
 
     /// Probes all preconditions and versioning support again.
+    ///
     /// Fails if a probe was inconclusive.
     pub(crate) async fn probe_all(self: &Arc<Self>) -> Result<()> {
         if self.is_amazon() {

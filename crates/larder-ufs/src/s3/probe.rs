@@ -41,6 +41,7 @@ type Header<'a> = (HeaderName, &'a str);
 
 impl S3Store {
     /// Returns whether the store enforces `kind`.
+    ///
     /// Fails if the probe is inconclusive.
     pub(super) async fn probe(&self, kind: PreconditionKind) -> Result<bool> {
         let retrier = Retrier::foreground(self.client.http.clock());
@@ -67,7 +68,9 @@ impl S3Store {
     }
 
     /// Removes what the probe of an earlier process may have created, unless it belongs to another
-    /// mount of the bucket. Fails if the store is unavailable.
+    /// mount of the bucket.
+    ///
+    /// Fails if the store is unavailable.
     pub(super) async fn clean_up_interrupted_probe(&self, entry: &ProbeJournalEntry) -> Result<()> {
         let name = entry.name.clone();
         // An entry that was cut short would match the probes of other nodes.

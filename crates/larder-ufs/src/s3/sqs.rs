@@ -52,6 +52,7 @@ pub struct SqsMessage {
 impl SqsQueue {
     /// Creates a client without sending a request. The region is that of `settings`, or else the
     /// one in the URL, or else that of the environment.
+    ///
     /// Fails with `Invalid` if the URL or a setting is.
     pub fn new(
         url: &str,
@@ -84,6 +85,7 @@ impl SqsQueue {
     }
 
     /// Returns the messages that are in the queue now.
+    ///
     /// Fails if the queue does not respond or refuses the request.
     pub async fn receive(&self) -> Result<Vec<SqsMessage>> {
         self.receive_within(0).await
@@ -95,6 +97,7 @@ impl SqsQueue {
     }
 
     /// Deletes messages that were received together.
+    ///
     /// Fails if any message stays in the queue. It is then received again.
     pub async fn delete(&self, messages: &[SqsMessage]) -> Result<()> {
         let handles = messages.iter().map(|message| &message.receipt_handle);

@@ -262,6 +262,7 @@ impl Vfs {
 
     /// Checks with the store that the name is not in use. An emptied directory that has no marker
     /// yet counts as unused.
+    ///
     /// Fails with `AlreadyExists` if the store has a file or directory with this name.
     pub(super) async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
         let first = |prefix: &Path| ListRequest { max: 1, now: true, ..first_two(prefix) };
@@ -278,7 +279,9 @@ impl Vfs {
         Ok(())
     }
 
-    /// Locks the name of a new file or link. Fails with `refusal` if a directory has taken it.
+    /// Locks the name of a new file or link.
+    ///
+    /// Fails with `refusal` if a directory has taken it.
     pub(super) async fn lock_new_file(
         &self,
         at: &EntryLocation<'_>,

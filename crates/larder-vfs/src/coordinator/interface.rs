@@ -64,7 +64,9 @@ impl dyn Coordinator {
         self.shared_name(file).is_some_and(|name| !exchange.listed_holders(&name.uri).is_empty())
     }
 
-    /// Claims a change that puts a file at `target`. Fails with `refusal` if it would be hidden.
+    /// Claims a change that puts a file at `target`.
+    ///
+    /// Fails with `refusal` if it would be hidden.
     pub(crate) async fn claim_visible(
         &self,
         change: Change<'_>,

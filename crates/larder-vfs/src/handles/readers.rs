@@ -43,6 +43,7 @@ impl OpenFiles {
 
     /// Makes a local copy of a file that is opened while it is being replaced or removed. Returns
     /// `false` if a whole change may have passed since `start`, before the file was in the table.
+    ///
     /// Fails with `Stale` if the version is already gone. The kernel then repeats the lookup.
     pub(crate) async fn preserve_if_changing(
         &self,

@@ -28,6 +28,7 @@ impl<T> OpenTable<T> {
     }
 
     /// Returns the value with this handle number.
+    ///
     /// Fails with `Invalid` if no open handle has this number, which indicates a bug in Larder or
     /// the kernel.
     pub(crate) fn get(&self, number: u64) -> Result<Arc<T>> {

@@ -19,6 +19,7 @@ impl Names {
 
     /// Ends the rename of a file: removes the version `moved` from its old name. Any other version
     /// was written after the rename, and stays.
+    ///
     /// Fails with `Stale` if that version is the one that the store has copied, as `copy`, in spite
     /// of the request's condition. The kernel then repeats the rename.
     pub(crate) async fn remove_moved(

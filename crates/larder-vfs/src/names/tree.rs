@@ -116,6 +116,7 @@ impl Names {
     }
 
     /// Returns an inode for an operation that uses its path.
+    ///
     /// Fails if that path is in another store now, or is that of a removed directory.
     pub(crate) fn inode(&self, number: u64) -> Result<Arc<Inode>> {
         match self.inodes.get_with_link(number).ok_or_else(forgotten)? {
@@ -166,7 +167,9 @@ impl Names {
         Some((number, self.inodes.get(number)?))
     }
 
-    /// Returns the location of `name`. Fails if its mount is read-only or the name is invalid.
+    /// Returns the location of `name`.
+    ///
+    /// Fails if its mount is read-only or the name is invalid.
     pub(crate) fn locate(&self, name: &EntryName) -> Result<EntryLocation<'_>> {
         let directory = &match &*self.inode(name.parent)? {
             Inode::Directory(directory) => directory.clone(),

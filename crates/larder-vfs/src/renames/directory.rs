@@ -162,8 +162,10 @@ impl Renames {
         Ok(copied)
     }
 
-    /// Ends a rename whose claim has lapsed during the copy. Fails if an original is gone by then.
-    /// Its copy stays, because whoever removed the original may rely on that.
+    /// Ends a rename whose claim has lapsed during the copy.
+    ///
+    /// Fails if an original is gone by then. Its copy stays, because whoever removed the original
+    /// may rely on that.
     async fn finish_lapsed(
         &self,
         lapsed: MoveGuard,

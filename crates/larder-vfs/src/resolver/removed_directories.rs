@@ -40,7 +40,9 @@ impl Resolver {
         Ok(claim)
     }
 
-    /// Like [`Self::claim_entry`], for a file. Fails with `refusal` if a directory would hide it.
+    /// Like [`Self::claim_entry`], for a file.
+    ///
+    /// Fails with `refusal` if a directory would hide it.
     pub(crate) async fn claim_file(
         &self,
         change: Change<'_>,

@@ -54,8 +54,9 @@ impl SavePipeline {
         self.names.queue_permit(&draft.path()).await.is_some_and(|permit| draft.enqueue(permit))
     }
 
-    /// Syncs a file that is open only for reading, as `sync FILE` does. Fails if its queued upload
-    /// does, or has been set aside.
+    /// Syncs a file that is open only for reading, as `sync FILE` does.
+    ///
+    /// Fails if its queued upload does, or has been set aside.
     pub(super) async fn sync_reader(&self, inode: &Inode) -> Result<()> {
         if let Inode::Draft(draft) = inode {
             draft.wait_for_upload().await?;

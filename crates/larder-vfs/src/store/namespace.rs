@@ -146,6 +146,7 @@ impl Namespace {
     }
 
     /// Opens the version that `inode` refers to.
+    ///
     /// Fails with `Stale` if the mount's freshness rule selects another version, or none. The
     /// kernel then repeats the lookup, and with `O_CREAT` creates a file that is gone.
     pub(crate) async fn open(&self, inode: &Inode) -> Result<FileHandle> {

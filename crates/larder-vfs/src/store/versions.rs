@@ -48,6 +48,7 @@ impl Namespace {
     }
 
     /// Checks with the store that `file` does not exist.
+    ///
     /// Fails with `AlreadyExists` if it does.
     pub(crate) async fn check_absent(&self, file: &Path) -> Result<()> {
         let request = StatRequest { now: true, ..StatRequest::new(file.clone()) };
@@ -65,6 +66,7 @@ impl Namespace {
 
     /// Checks that the store still has the version that an inode refers to. Otherwise a copy would
     /// contain different data than the kernel has cached.
+    ///
     /// Fails with `Stale` if the store has another version. The kernel then repeats the lookup.
     pub(crate) async fn revalidate(&self, path: &Path, status: &FileStatus) -> Result<FileStatus> {
         let request = StatRequest { now: true, ..StatRequest::new(path.clone()) };

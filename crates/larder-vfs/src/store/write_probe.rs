@@ -40,6 +40,7 @@ impl WriteProbe {
     }
 
     /// Checks that the store allows writing `file`.
+    ///
     /// Fails with `Denied` if the store would reject the upload.
     pub(crate) async fn check(self: &Arc<Self>, file: &Path) -> Result<()> {
         let now = self.filesystem.clock().elapsed();

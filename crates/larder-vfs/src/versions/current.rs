@@ -22,6 +22,7 @@ const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Versions {
     /// Turns the inode `number` into a draft, if it is not one that is being written.
+    ///
     /// Fails with `Stale` or `NotFound` if its name leads to another file or to none.
     pub(crate) async fn draft_of(
         self: &Arc<Self>,
@@ -126,6 +127,7 @@ impl Versions {
     }
 
     /// Checks that no other writer has taken the name of `draft` since it was looked up.
+    ///
     /// Fails with `Stale`, only once: a path in /proc still leads to the draft afterwards.
     pub(crate) async fn check_not_replaced(&self, draft: &Arc<Draft>) -> Result<()> {
         let (Some(drafts), path) = (&self.names.drafts, draft.path()) else { return Ok(()) };

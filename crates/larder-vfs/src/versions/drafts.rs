@@ -20,6 +20,7 @@ use crate::{
 impl Versions {
     /// Turns the inode of a version that was current at `start` into a draft, which its readers
     /// switch to.
+    ///
     /// Fails with `Stale` if this mount has changed the file since, or has another draft of it.
     pub(crate) async fn start_draft(
         self: &Arc<Self>,

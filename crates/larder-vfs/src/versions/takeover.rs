@@ -47,6 +47,7 @@ impl Versions {
     }
 
     /// Takes the backing file of the inode `number` from the cache, if a program uses it.
+    ///
     /// Fails if that program stays, and the file is gone from the cache or has other readers.
     pub(super) async fn take_over(
         &self,

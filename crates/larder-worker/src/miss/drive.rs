@@ -179,8 +179,9 @@ impl Fetcher {
         }
     }
 
-    /// Backs off before resuming an interrupted body and returns the new resume count. Fails if the
-    /// error is not retryable or the limit is reached.
+    /// Backs off before resuming an interrupted body and returns the new resume count.
+    ///
+    /// Fails if the error is not retryable or the limit is reached.
     async fn backoff_for_resume(&self, path: &Path, error: Error, resumes: u32) -> Result<u32> {
         if !RESUMES.allows(&error, resumes) {
             return Err(error);

@@ -56,6 +56,7 @@ impl Loader {
 
 impl RemoteFile<'_> {
     /// Loads each piece of the file or part on its owner.
+    ///
     /// Fails with `Stale` if the version of a part has been replaced.
     pub(crate) async fn load(&self, request: &LoadRequest) -> Result<LoadReply> {
         let opener = &self.loader.opener;

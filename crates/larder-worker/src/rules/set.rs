@@ -211,6 +211,7 @@ impl RuleSet {
 }
 
 /// Validates rules individually and as a set.
+///
 /// Fails with `Invalid`, with a one-line message.
 pub fn check_rules(rules: &[Rule]) -> Result<()> {
     RuleSet::new(rules.to_vec()).map(drop)

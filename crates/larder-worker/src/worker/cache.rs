@@ -23,6 +23,7 @@ impl Worker {
     }
 
     /// Changes the capacity of a cache directory. This call blocks the current thread.
+    ///
     /// Fails if the directory is unknown or the capacity is too small.
     pub fn resize_cache_directory(&self, options: &DirectoryOptions) -> Result<()> {
         self.pages.resize_directory(options)?;
@@ -31,6 +32,7 @@ impl Worker {
     }
 
     /// Drains a directory that has left the configuration. This call blocks the current thread.
+    ///
     /// Fails if the directory is unknown or not writable.
     pub fn remove_cache_directory(&self, path: &Path) -> Result<()> {
         self.pages.remove_directory(path)

@@ -115,6 +115,7 @@ pub struct Worker {
 
 impl Worker {
     /// Opens the metadata and page stores. The worker can serve immediately, even after a crash.
+    ///
     /// Fails if a directory is unusable or in use by another process.
     pub fn open(parts: WorkerParts) -> Result<Arc<Self>> {
         let WorkerParts { id, metadata, mut pages, stores, rules, budget, clock, metrics } = parts;
@@ -181,6 +182,7 @@ impl Worker {
     }
 
     /// Returns the backing store of a mount.
+    ///
     /// Fails with `NotFound` if the mount does not exist.
     pub fn storage(&self, name: &MountName) -> Result<larder_ufs::mount::MountedStore> {
         Ok(self.mounts.get(name)?.storage.clone())
@@ -265,12 +267,14 @@ impl Worker {
     }
 
     /// Replaces all path rules. Cached data is reclassified in the background.
+    ///
     /// Fails with `Invalid` if a rule is invalid; the previous rules then remain in effect.
     pub fn set_rules(&self, rules: Vec<Rule>) -> Result<()> {
         self.rules.set_rules(rules)
     }
 
     /// Replaces the per-access-key cache quotas.
+    ///
     /// Fails if the page store has no free class.
     pub fn set_shares(&self, shares: Vec<Rule>) -> Result<()> {
         self.rules.set_shares(shares)

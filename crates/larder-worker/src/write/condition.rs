@@ -189,6 +189,7 @@ impl PreconditionChecker {
     /// response to a write is no such report for a copy that replaces the source's own attributes.
     /// For a mounted directory, changed permissions or a new hard link do not count as a new
     /// version.
+    ///
     /// Fails with `Stale` if the content differs from `expected`; otherwise the store's errors.
     pub(super) async fn check_copy_source(
         &self,

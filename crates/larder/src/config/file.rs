@@ -16,6 +16,7 @@ use super::{
 
 impl ConfigLayers {
     /// Applies `text`, the content of `path`, on top of the current values.
+    ///
     /// Fails with `Invalid`, with one line for each error in the text.
     pub(crate) fn apply_text(&mut self, path: &Path, text: &str) -> Result<()> {
         let mut reader = ConfigReader { path, text, problems: Vec::new() };

@@ -120,6 +120,7 @@ impl ConfigLayers {
     }
 
     /// Applies the file at `path` on top of the current values.
+    ///
     /// Fails with `Invalid` if the file cannot be read, or with one line for each error in it.
     pub(crate) fn apply_file(&mut self, path: &Path) -> Result<()> {
         let shown = path.display();
@@ -134,6 +135,7 @@ impl ConfigLayers {
     }
 
     /// Sets one value in a section that appears only once.
+    ///
     /// Fails with `Invalid` if the value fails validation.
     pub(crate) fn set(
         &mut self,
@@ -146,6 +148,7 @@ impl ConfigLayers {
     }
 
     /// Adds a table to a list, or updates the existing table that matches the first of `values`.
+    ///
     /// Fails with `Invalid` if a value fails validation.
     pub(crate) fn add(
         &mut self,
@@ -183,6 +186,7 @@ impl ConfigLayers {
     }
 
     /// Adds a mount of another node or a command. Unknown keys are skipped.
+    ///
     /// Fails with `Invalid` if a value fails validation.
     pub(crate) fn adopt_mount(&mut self, table: &toml::Table, source: ConfigSource) -> Result<()> {
         let section = section_by_name("mount");

@@ -47,7 +47,9 @@ fn anchor(file: &Path, text: &str) -> PathBuf {
     home.unwrap_or_else(|| file.parent().unwrap_or(Path::new("")).join(text))
 }
 
-/// Replaces the variables in `text`. Fails with the name of one that has no value.
+/// Replaces the variables in `text`.
+///
+/// Fails with the name of one that has no value.
 fn expand(text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
     let mut expanded = String::new();
     let mut rest = text;

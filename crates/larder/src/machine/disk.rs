@@ -47,6 +47,7 @@ pub(crate) struct DiskInfo {
 
 impl DiskInfo {
     /// Inspects the file system of `directory`, or of its nearest existing ancestor.
+    ///
     /// Fails with `Invalid` if `statvfs` fails.
     pub(crate) fn inspect(directory: &Path) -> Result<Self> {
         let existing = directory.ancestors().find(|ancestor| ancestor.exists());

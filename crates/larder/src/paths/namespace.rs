@@ -36,7 +36,9 @@ impl Namespace {
     }
 
     /// Converts the URI `typed` to a Larder path. The URI may refer to a bucket of Larder's S3
-    /// endpoint, or to a location in a mount's store. Fails unless it matches exactly one path.
+    /// endpoint, or to a location in a mount's store.
+    ///
+    /// Fails unless it matches exactly one path.
     pub(super) fn path_of_uri(&self, typed: &str) -> CliResult<String> {
         let uri = typed.strip_prefix("s3a://").map_or(typed.to_owned(), |it| format!("s3://{it}"));
         let in_stores =

@@ -103,6 +103,7 @@ fn server_command(uri: &str, point: &Path, options: &MountOptions) -> Result<Com
 }
 
 /// Waits for the server of a mount on `point` that has just been unmounted.
+///
 /// Fails if `point` is still mounted.
 async fn wait_for_predecessor(point: &Path, state: &Path) -> CliResult {
     let clock = Clock::system();

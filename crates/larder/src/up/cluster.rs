@@ -46,6 +46,7 @@ pub(super) struct PendingJoin {
 }
 
 /// Binds the peer listener, or returns `None` for a standalone node.
+///
 /// Fails if the address cannot be bound or is unreachable, or the key is missing.
 pub(super) fn join(
     config: &Config,
@@ -115,6 +116,7 @@ pub(super) fn check(settings: &config::Cluster) -> Result<()> {
 }
 
 /// Validates the peer listen address.
+///
 /// Fails with `Invalid` if other nodes could not reach it, or if it is exposed without a cluster
 /// key.
 pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
@@ -144,6 +146,7 @@ pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
 }
 
 /// Checks that a seed node would tell a node without mounts those of the cluster. Does not join.
+///
 /// Fails if there are seeds, and none answers.
 pub(super) async fn check_seeds(settings: &config::Cluster, state: &Path) -> Result<()> {
     let Some(listen) = settings.listen else { return Ok(()) };

@@ -13,6 +13,7 @@ const TOKEN_LENGTH_MIN: usize = 16;
 const TOKEN_LENGTH_MAX: usize = 1_024;
 
 /// Returns the name and the source of each feed. No request is sent.
+///
 /// Fails with `Invalid`, for the first problem found.
 pub(super) fn from_config(config: &Config, clock: &Clock) -> Result<Vec<(String, FeedSource)>> {
     let mut names = BTreeSet::new();

@@ -42,6 +42,7 @@ struct NodeMetadata {
 
 impl KubernetesArgs {
     /// Returns the configured zone, or else that of the Node.
+    ///
     /// Fails if the Node can't be read, because the server would join the wrong ring.
     pub(super) async fn resolve_zone(&self, configured: Option<&str>) -> Result<String> {
         let (None, Some(node)) = (configured, &self.zone_from_node) else {

@@ -59,6 +59,7 @@ pub(super) fn configured(effective: &EffectiveConfig) -> Vec<Definition> {
 
 /// Adds the adopted mounts and those that `larder mount` defines to a configuration, unless it
 /// overrides them.
+///
 /// Fails with `Invalid` if a saved mount is invalid.
 pub(crate) fn add_saved_mounts(effective: &mut EffectiveConfig) -> Result<()> {
     let EffectiveConfig { config, layers, state, .. } = effective;

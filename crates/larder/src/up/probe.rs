@@ -38,6 +38,7 @@ pub(super) struct StartupProbes {
 
 impl StartupProbes {
     /// Probes every store, each in its own task.
+    ///
     /// Fails if the `options` require the stores, and one does not answer.
     pub(super) async fn start(
         stores: &[OpenedMount],
@@ -72,7 +73,9 @@ impl StartupProbes {
         Ok(Self { results: receiver, delays_startup: is_first_server && options.detached })
     }
 
-    /// Handles the results that startup depends on. Fails if a store reported a permanent error.
+    /// Handles the results that startup depends on.
+    ///
+    /// Fails if a store reported a permanent error.
     pub(super) async fn check(&mut self, worker: &Worker) -> CliResult {
         if self.delays_startup {
             return self.wait_for_all(worker).await;
@@ -101,6 +104,7 @@ impl StartupProbes {
 }
 
 /// Waits until each store answers.
+///
 /// Fails if one reports a permanent error, or stays unavailable.
 async fn require(stores: &[OpenedMount]) -> CliResult {
     let clock = Clock::system();

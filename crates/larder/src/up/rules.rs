@@ -31,6 +31,7 @@ pub(crate) fn from_config(config: &Config) -> Vec<Rule> {
 }
 
 /// Validates rule constraints that involve more than one setting.
+///
 /// Fails with `Invalid`, for the first problem found.
 pub(super) fn check(config: &Config) -> Result<()> {
     let rules = from_config(config);

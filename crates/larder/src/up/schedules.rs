@@ -21,6 +21,7 @@ pub(super) struct ScheduleConfig {
 }
 
 /// Builds all schedules from the configuration.
+///
 /// Fails with `Invalid`, for the first problem found.
 pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
     let one = |sync: &ScheduledSync| {

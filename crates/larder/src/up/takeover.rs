@@ -54,6 +54,7 @@ pub(super) struct Takeover {
 
 impl Takeover {
     /// Receives the keeper's holdings, and frees the ports that are not configured any more.
+    ///
     /// Fails if a keeper is running but does not hand over.
     pub(super) fn begin(
         config: &Config,

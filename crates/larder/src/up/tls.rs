@@ -43,6 +43,7 @@ struct LoadedCertificate {
 
 impl TlsConfigs {
     /// Loads the configured certificates.
+    ///
     /// Fails with `Invalid` if a certificate or key is missing or unusable.
     pub(super) fn load(Config { s3, http, .. }: &Config, clock: &Clock) -> Result<Self> {
         Ok(Self {

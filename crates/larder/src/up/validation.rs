@@ -94,6 +94,7 @@ pub(super) fn check_not_truncated(file: Option<&Path>, running: &Predecessor) ->
 }
 
 /// Validates constraints that involve more than one setting.
+///
 /// Fails with `Invalid`, for the first problem found.
 pub(crate) fn check(config: &Config) -> Result<()> {
     let mut names = BTreeSet::new();

@@ -32,6 +32,7 @@ pub(super) struct WriteBack {
 }
 
 /// Returns the configured directories.
+///
 /// Fails with `Invalid` if write-back cannot work with the rest of the configuration.
 pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
     let parse = |text: &String| {

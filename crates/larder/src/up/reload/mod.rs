@@ -106,6 +106,7 @@ impl Reloader {
     }
 
     /// Returns the changes that are in the file but not in effect.
+    ///
     /// Fails if a reload would reject the file.
     pub(super) async fn pending_changes(self: &Arc<Self>) -> Result<Vec<SettingChange>> {
         Ok(self.plan().await?.changes)
