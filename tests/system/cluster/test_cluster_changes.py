@@ -8,7 +8,7 @@ import random
 import shutil
 
 import pytest
-from support.harness import FULL, WAIT_S, s3_client
+from support.harness import FULL, s3_client
 from support.nodes import others, report, until
 
 KIB = 1 << 10
@@ -50,7 +50,7 @@ def test_who_comes_and_who_goes_moves_no_byte_from_the_store(put, proxy, make_cl
 
     told = second.cli("leave").stderr
     assert "handed over" in told and "not accepted by other nodes" not in told, told
-    assert second.process.wait(WAIT_S) == 0
+    assert second.process.poll() == 0, "the command waits for the server's exit"
     # Else it would leave again with the next start.
     kept = [json.loads(file.read_text()) for file in (second.state / "jobs").glob("*.json")]
     assert {job["order"]["course"] for job in kept} == {"done"}

@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder leave`: polls the node's handover progress until it is complete.
+//! `larder leave`: polls the node's handover progress until it is complete, and then waits until
+//! the server has exited.
 
 use std::{path::Path, time::Duration};
 
 use larder_client::message::LeaveReport;
+use larder_control::ControlClient;
 use larder_core::{ByteSize, Clock};
 
-use super::server;
+use super::{server, stop};
 use crate::{
     exit::CliResult,
     output::{self, BestEffortOutput, Format},
@@ -15,8 +17,12 @@ use crate::{
 /// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(500);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long to wait for the server to exit. It first uploads what write-back has queued.
+const EXIT_WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(state: &Path, format: Format) -> CliResult {
+    // The first process of a container ends this command with it, as in a `preStop` hook.
+    let pid = ControlClient::connect(state).await?.pid().filter(|pid| *pid != 1);
     let clock = Clock::system();
     let mut last_printed = Duration::ZERO;
     let mut printer = BestEffortOutput::default();
@@ -42,6 +48,9 @@ pub(super) async fn run(state: &Path, format: Format) -> CliResult {
             ));
         }
         if report.done {
+            if let Some(pid) = pid.filter(|_| !report.alone) {
+                stop::wait_for_exit(pid, EXIT_WAIT_MAX).await;
+            }
             return printer.finish();
         }
         clock.sleep(INTERVAL).await;

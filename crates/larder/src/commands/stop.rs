@@ -48,7 +48,8 @@ pub(super) async fn run(state: &Path, arguments: &StopArgs) -> CliResult {
     while !has_exited(pid) {
         if arguments.force && clock.elapsed() > FORCED_WAIT_MAX {
             signal(pid, Signal::KILL)?;
-            return wait_and_release(pid, state, arguments).await;
+            wait_for_exit(pid, FORCED_WAIT_MAX).await;
+            return release_keeper(state, arguments);
         }
         clock.sleep(INTERVAL).await;
     }
@@ -116,12 +117,12 @@ fn has_exited(pid: u32) -> bool {
     !is_alive(pid) && threads() <= 1
 }
 
-async fn wait_and_release(pid: u32, state: &Path, arguments: &StopArgs) -> CliResult {
+/// Waits until a process has exited, or until `limit` has passed.
+pub(super) async fn wait_for_exit(pid: u32, limit: Duration) {
     let clock = Clock::system();
-    while !has_exited(pid) && clock.elapsed() < FORCED_WAIT_MAX {
+    while !has_exited(pid) && clock.elapsed() < limit {
         clock.sleep(INTERVAL).await;
     }
-    release_keeper(state, arguments)
 }
 
 /// Ends the mount and frees the ports of a server that has crashed.
