@@ -38,5 +38,6 @@ def test_an_outage(origin, bucket, proxy, make_larder, tmp_path, grace):
     failed = larder.cli("cat", "/lake/never-seen", check=False)
     assert failed.returncode != 0 and len(failed.stderr.strip().splitlines()) == 1
     assert time.monotonic() - begun < 120, "each of the three waits has a bound"
+    assert "has not answered whether /lake/unseen is a directory" in larder.cli("explain", "/lake/unseen").stderr
     proxy.faults()
     assert larder.s3.get_object(Bucket="lake", Key="kept")["Body"].read() == body, "and back"

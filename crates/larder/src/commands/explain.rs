@@ -8,14 +8,16 @@ use larder_client::rights::PolicyDecision;
 use larder_core::ByteSize;
 use serde::Serialize;
 
-use super::{datasets, display, server, single_file::is_directory, waiting_requests};
-use larder_control::{DatasetBody, ExplainResponse};
+use super::{datasets, display, server, single_file::has_entries, waiting_requests};
+use larder_control::{ControlError, DatasetBody, ExplainResponse};
 
 use crate::{
     arguments::Explain,
     exit::{CliError, CliResult},
     output::{self, Format},
 };
+
+const LISTING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The output of `explain --json`.
 #[derive(Serialize)]
@@ -35,11 +37,8 @@ pub(super) async fn run(
 ) -> CliResult {
     let response: ExplainResponse = server::get(state, "/v1/explain", &[("path", path)]).await?;
     let explanation = &response.explanation;
-    // Use a timeout, so that `explain` also works while the store is unreachable.
-    let directory_check =
-        tokio::time::timeout(Duration::from_secs(2), is_directory(state, &explanation.path));
-    let is_directory = explanation.status.is_none() && directory_check.await == Ok(true);
-    let is_directory = is_directory || explanation.path.key.is_root();
+    let is_directory = explanation.path.key.is_root()
+        || (explanation.status.is_none() && is_listed_as_directory(state, &explanation.path).await);
     let body = DatasetBody { path: path.clone(), zones: zones.clone() };
     let is_dataset = is_directory || *warm || !zones.is_empty();
     let dataset = if is_dataset { Some(datasets::fetch(state, &body, *warm).await?) } else { None };
@@ -87,6 +86,21 @@ pub(super) async fn run(
         output::line(&format!("held by    node {}, {}", holder.node, ByteSize(holder.bytes)))
     })?;
     print_waiting()
+}
+
+/// Asks the store whether `path` is a directory. Without an answer in time, it warns and returns
+/// `false`, so that `explain` also works while the store is unreachable.
+async fn is_listed_as_directory(state: &Path, path: &larder_core::Path) -> bool {
+    match tokio::time::timeout(LISTING_WAIT_MAX, has_entries(state, path)).await {
+        Ok(Ok(is_directory)) => return is_directory,
+        Ok(Err(ControlError::Error(error))) if !error.is_transient() => return false,
+        Ok(Err(_)) | Err(_) => {}
+    }
+    output::warning(format!(
+        "the store has not answered whether {path} is a directory, so it is shown as a file; see \
+         `larder status`"
+    ));
+    false
 }
 
 /// `larder explain --as KEY`: shows which actions a named key may perform on the path.

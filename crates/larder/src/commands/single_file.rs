@@ -42,13 +42,18 @@ pub(super) async fn run_on_file(
     }
 }
 
-/// Returns whether any entry exists under `path`. Returns `false` if the listing fails, so that the
-/// caller keeps its original error.
+/// Like [`has_entries`], but returns `false` if the listing fails, so that the caller keeps its
+/// original error.
 pub(super) async fn is_directory(state: &Directory, path: &Path) -> bool {
+    has_entries(state, path).await.unwrap_or(false)
+}
+
+/// Returns whether any entry exists under `path`.
+pub(super) async fn has_entries(state: &Directory, path: &Path) -> Result<bool, ControlError> {
     let below = with_trailing_slash(path);
     let query = [("path", below.as_str()), ("delimiter", "/"), ("max", "1")];
-    let page: Result<ListPage, ControlError> = server::get(state, "/v1/list", &query).await;
-    page.is_ok_and(|page| !page.entries.is_empty() || !page.prefixes.is_empty())
+    let page: ListPage = server::get(state, "/v1/list", &query).await?;
+    Ok(!page.entries.is_empty() || !page.prefixes.is_empty())
 }
 
 /// Returns the path with a trailing slash.
