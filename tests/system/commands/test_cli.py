@@ -5,6 +5,8 @@ import json
 import os
 import subprocess
 
+from support.harness import free_port
+
 
 def test_a_round_through_the_commands(origin, bucket, larder):
     body = os.urandom(400_000)
@@ -40,3 +42,9 @@ def test_a_wrong_method_gets_the_error_document(larder):
     command = ["curl", "-sw", r"\n%{http_code}", "--unix-socket", larder.state / "larder.sock", "http://larder/v1/reload"]
     body, status = subprocess.check_output(command, text=True).splitlines()
     assert status == "405" and "method" in json.loads(body)["message"]
+
+
+def test_doctor_tries_another_endpoint_for_a_mount_that_is_served(bucket, larder):
+    endpoint = f"http://127.0.0.1:{free_port()}"
+    flags = ["--mount", f"lake=s3://{bucket}", "--endpoint", endpoint, "--set", "anonymous=true"]
+    assert endpoint in larder.cli("doctor", *flags, check=False).stdout

@@ -158,8 +158,10 @@ async fn additions(
         let uri = canonical(&mount.uri).ok();
         let is_flag = overrides.mount.iter().any(|flag| flag.starts_with(&format!("{name}=")));
         let mut served = status.mounts.iter();
-        (is_other_file || is_flag)
-            && !served.any(|it| it.name.to_string() == name && Some(&it.uri) == uri.as_ref())
+        let is_served =
+            served.any(|it| it.name.to_string() == name && Some(&it.uri) == uri.as_ref());
+        let has_own_settings = overrides.endpoint.is_some() || !overrides.set.is_empty();
+        (is_flag && has_own_settings) || ((is_other_file || is_flag) && !is_served)
     });
     if !config.mount.is_empty() {
         // Rules and schedules may name the mounts that were left out.
