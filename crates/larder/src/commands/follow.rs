@@ -359,11 +359,14 @@ fn summary(last: &JobReport) -> String {
     if verifies && !last.job.options.is_dry_run {
         let files = display::count(counters.same_files, "file");
         let bytes = HumanBytes(counters.same_bytes);
+        let is_check = matches!(last.job.work, JobKind::Check { .. });
         let unsure = match counters.files {
             0 => String::new(),
-            count if matches!(last.job.work, JobKind::Check { .. }) => {
+            1 if is_check => " (1 other is unchecked: no check applies to it)".to_owned(),
+            count if is_check => {
                 format!(" ({count} others are unchecked: no check applies to them)")
             }
+            1 => " (1 other was read, but has no checksum)".to_owned(),
             count => format!(" ({count} others were read, but have no checksum)"),
         };
         return format!("{files}, {bytes} verified{unsure} in {took}");
@@ -393,7 +396,8 @@ fn summary(last: &JobReport) -> String {
         0.0 => String::new(),
         cost => format!(" at a cost of {}", display::cost(Some(cost))),
     };
-    format!("dry run: would process {files}{more}, with about {} requests{cost}", counters.requests)
+    let requests = display::count(counters.requests, "request");
+    format!("dry run: would process {files}{more}, with about {requests}{cost}")
 }
 
 /// Shows job progress as a bar on a terminal, or as periodic lines otherwise.
