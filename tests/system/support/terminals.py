@@ -10,6 +10,7 @@ import sys
 from support.harness import BINARIES, WAIT_S, clean_environment
 
 COMMAND_S = 4 * WAIT_S
+ROOT_MOUNTS = "/var/lib/larder-mounts"
 
 
 class Terminal:
@@ -28,7 +29,9 @@ class Terminal:
             ["setpriv", "--pdeathsig", "KILL", *machine, "bash"],
             cwd=self.home, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )
-        status, output = self.run(f"hostname {name} && mount --bind {directory}/hosts /etc/hosts")
+        # The state directories of root's `larder mount` would outlast the test.
+        own_state = f"mkdir -p {ROOT_MOUNTS} && mount -t tmpfs -o mode=700 tmpfs {ROOT_MOUNTS}"
+        status, output = self.run(f"hostname {name} && mount --bind {directory}/hosts /etc/hosts && {own_state}")
         assert status == 0, output
         # The output is a file, for which `ls` prints no columns by itself.
         self.run('ls() { command ls -C "$@"; }')
