@@ -18,7 +18,7 @@ use larder_bench::{
     },
     policy,
     process::larder::Store,
-    report::{json, row::Row, table},
+    report::{chart, json, row::Row, table},
 };
 
 /// Benchmarks Larder side by side with reference systems, and prints ratios with their spread.
@@ -36,6 +36,9 @@ struct Arguments {
     /// Also write the results of every round to this JSON file.
     #[arg(long, global = true)]
     json: Option<PathBuf>,
+    /// Also draw the rows that have a reference, as a chart in this SVG file.
+    #[arg(long, global = true)]
+    chart: Option<PathBuf>,
     /// Parent of the scratch directories; use a disk like the one that holds Larder's cache.
     #[arg(long, global = true)]
     scratch: Option<PathBuf>,
@@ -273,6 +276,9 @@ fn run(arguments: &Arguments) -> Result<bool> {
     println!("{}", table::render(&rows));
     if let Some(path) = &arguments.json {
         json::save(path, &format!("{:?}", plan.effort), &rows)?;
+    }
+    if let Some(path) = &arguments.chart {
+        chart::save(path, &rows)?;
     }
     ensure!(missing.is_empty(), "some benchmarks could not run: {}", missing.join(", "));
     Ok(rows.iter().all(|row| row.holds() != Some(false)))

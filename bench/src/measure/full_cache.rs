@@ -61,6 +61,7 @@ struct Figure {
     value: f64,
     /// The same without Larder, or at a better time.
     reference: Option<f64>,
+    reference_name: Option<&'static str>,
     bound: Option<Bound>,
     goal: Option<Bound>,
 }
@@ -95,6 +96,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let bounded = |it: &Figure| Row {
         bound: it.bound,
         goal: it.goal,
+        reference_name: it.reference_name,
         ..row(it.case.into(), it, it.reference)
     };
     let mut rows: Vec<_> = ours.iter().map(bounded).collect();
@@ -142,9 +144,9 @@ impl Site<'_> {
         let pinned = "a pinned dataset over S3";
         let epoch = "a long epoch of 1,000 loaded classes";
         Ok(vec![
-            Figure::new(pinned, "files / s, to the store's", later).against(direct),
-            Figure::new(pinned, "files / s, to the first minute's", later)
-                .against(first_minute)
+            Figure::new(pinned, "files / s", later).against("the store", direct),
+            Figure::new(pinned, "files / s", later)
+                .against("its first minute", first_minute)
                 .with_goal(0.9),
             Figure::new(epoch, "% of reads wait", waits).at_most(2.0),
             Figure::new(epoch, "bill / direct bill", bill).at_most(0.15),
@@ -161,10 +163,10 @@ impl Site<'_> {
         idle(Duration::from_secs(3));
         let fetched = self.store.proxy.traffic()?.reply_bytes as f64 / f64::from(1 << 20);
         Ok(vec![
-            Figure::new("a paced first epoch", "% of reads wait, to an empty cache's", waits)
-                .against(waits_while_empty)
+            Figure::new("a paced first epoch", "% of reads wait", waits)
+                .against("an empty cache", waits_while_empty)
                 .at_most(1.5),
-            Figure::new("a first epoch", "files / s, to the store's", rate).against(direct),
+            Figure::new("a first epoch", "files / s", rate).against("the store", direct),
             Figure::new("2 KiB of each of 200 photos", "MiB fetched", fetched).at_most(26.0),
         ])
     }
@@ -182,11 +184,12 @@ impl Site<'_> {
             |root: &Path| CLIENTS.run("programs.py", &[&"read_tree", &root.join("python")], None);
         let mount = &*self.root;
         let disk = &*self.store.files;
-        let unit = "seconds, to a local disk's";
+        let unit = "seconds";
         Ok(vec![
             Figure::new("a cached 512 MiB", unit, read_large(mount, "mount")?)
-                .against(read_large(disk, "disk")?),
-            Figure::new("cached small files", unit, read_tree(mount)?).against(read_tree(disk)?),
+                .against("a local disk", read_large(disk, "disk")?),
+            Figure::new("cached small files", unit, read_tree(mount)?)
+                .against("a local disk", read_tree(disk)?),
         ])
     }
 
@@ -253,11 +256,11 @@ impl Dataset {
 
 impl Figure {
     fn new(case: &'static str, unit: &'static str, value: f64) -> Self {
-        Self { case, unit, value, reference: None, bound: None, goal: None }
+        Self { case, unit, value, reference: None, reference_name: None, bound: None, goal: None }
     }
 
-    fn against(self, reference: f64) -> Self {
-        Self { reference: Some(reference), ..self }
+    fn against(self, name: &'static str, reference: f64) -> Self {
+        Self { reference: Some(reference), reference_name: Some(name), ..self }
     }
 
     fn with_goal(self, least: f64) -> Self {

@@ -82,7 +82,16 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 fn row(case: &str, figure: &'static str, sides: [&Vec<f64>; 2], goal: Bound) -> Row {
     let [larder, reference] = sides.map(Vec::clone);
     let case = case.to_owned();
-    Row { bench: "jobs", case, figure, larder, reference, bound: None, goal: Some(goal) }
+    Row {
+        bench: "jobs",
+        case,
+        figure,
+        larder,
+        reference,
+        bound: None,
+        goal: Some(goal),
+        ..Row::default()
+    }
 }
 
 impl Setup {

@@ -121,6 +121,7 @@ fn compare(
         reference: reference.to_vec(),
         bound: None,
         goal: None,
+        ..Row::default()
     };
     let local = sides.iter().zip(times).find(|(side, _)| side.0 == LOCAL);
     let local = local.map_or(&[][..], |(_, times)| times);

@@ -80,7 +80,16 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
             let case = name.to_owned();
             let larder = vec![ours[at]];
             let reference = vec![theirs[at]];
-            rows.push(Row { bench: "trees", case, figure, larder, reference, bound: None, goal });
+            rows.push(Row {
+                bench: "trees",
+                case,
+                figure,
+                larder,
+                reference,
+                bound: None,
+                goal,
+                ..Row::default()
+            });
         }
     }
     Ok(rows)

@@ -110,6 +110,7 @@ fn compare(
         reference: reference.clone(),
         bound: None,
         goal: Some(Bound::AtMost(if side.kind == Kind::Peer { 1.0 } else { goal })),
+        ..Row::default()
     });
     Ok(rows.collect())
 }

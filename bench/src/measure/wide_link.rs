@@ -303,6 +303,7 @@ fn small_reads_beside_a_load(larder: &Larder) -> Result<Row> {
         reference: vec![alone],
         bound: Some(Bound::AtMost(1.25)),
         goal: None,
+        ..Row::default()
     })
 }
 

@@ -40,14 +40,14 @@ fn describe(row: &Row) -> Result<Value> {
 /// The machine properties that affect the results. Nothing here identifies the machine or its
 /// owner.
 #[derive(Serialize)]
-struct Machine {
-    kernel: String,
-    cpus: usize,
-    cpu_model: Option<String>,
+pub(super) struct Machine {
+    pub(super) kernel: String,
+    pub(super) cpus: usize,
+    pub(super) cpu_model: Option<String>,
     nginx: Option<String>,
 }
 
-fn machine() -> Machine {
+pub(super) fn machine() -> Machine {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name"));
     let version = Command::new("/usr/sbin/nginx").arg("-v").output().ok();

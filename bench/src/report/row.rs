@@ -42,6 +42,8 @@ pub struct Row {
     pub larder: Vec<f64>,
     /// The reference's value in each round; empty if there is no reference.
     pub reference: Vec<f64>,
+    /// What the reference is, unless the case says so.
+    pub reference_name: Option<&'static str>,
     /// The required bound, or `None` if the metric is only reported.
     pub bound: Option<Bound>,
     /// A stricter target than `bound`. Missing it does not fail the run.

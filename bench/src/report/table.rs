@@ -19,7 +19,7 @@ pub fn render(rows: &[Row]) -> String {
             row.case.clone(),
             row.figure.to_owned(),
             median(&row.larder),
-            median(&row.reference),
+            reference(row),
             spread(&row.ratios()),
             verdict(row, row.bound).unwrap_or_else(|| "reported".into()),
             verdict(row, row.goal).unwrap_or_default(),
@@ -31,6 +31,14 @@ pub fn render(rows: &[Row]) -> String {
         }
     }
     table.to_string()
+}
+
+fn reference(row: &Row) -> String {
+    let value = median(&row.reference);
+    match row.reference_name {
+        Some(name) => format!("{name}: {value}"),
+        None => value,
+    }
 }
 
 fn median(values: &[f64]) -> String {
@@ -59,7 +67,7 @@ fn plain(value: f64) -> String {
 }
 
 /// Formats a value with about three significant digits.
-fn number(value: f64) -> String {
+pub(super) fn number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
         size if size >= 10.0 => format!("{value:.1}"),
@@ -81,6 +89,7 @@ mod tests {
             reference: vec![10_000.0; 3],
             bound: Some(Bound::AtLeast(0.5)),
             goal: Some(Bound::AtLeast(0.4)),
+            ..Row::default()
         };
         let text = render(&[row]);
         for part in ["4500", "10000", "0.45 [0.40, 0.50]", ">= 0.5 MISSED", ">= 0.4 holds"] {

@@ -230,6 +230,7 @@ impl Program {
                 reference: Vec::new(),
                 bound: None,
                 goal: None,
+                ..Row::default()
             };
             for (other, other_costs) in sides.iter().zip(costs).filter(|(side, _)| !side.is_own) {
                 let mut row = row("s", figures(own_costs, |it| it.seconds));

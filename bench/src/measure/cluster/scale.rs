@@ -50,6 +50,7 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
             larder: speeds,
             bound: Some(Bound::AtLeast(0.85)),
             goal: Some(Bound::AtLeast(0.95)),
+            ..Row::default()
         });
     }
     Ok(rows)

@@ -86,6 +86,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
                 reference: reference.clone(),
                 bound: Some(Bound::AtMost(1.1)),
                 goal: Some(Bound::AtMost(1.02)),
+                ..Row::default()
             }));
         }
     }

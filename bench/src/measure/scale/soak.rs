@@ -63,7 +63,7 @@ pub(super) fn measure(plan: &Plan, seconds: u64) -> Result<Vec<Row>> {
         let reference = values(quarter);
         let case = format!("{seconds} s: the last quarter against the second");
         let bound = Some(Bound::AtMost(1.25));
-        Row { bench: "scale", case, figure, larder, reference, bound, goal: None }
+        Row { bench: "scale", case, figure, larder, reference, bound, goal: None, ..Row::default() }
     };
     Ok(FIGURES.into_iter().enumerate().map(row).collect())
 }
