@@ -23,6 +23,8 @@ STORE, STORE_HTTP = "127.0.0.1:9720", "127.0.0.1:9723"
 PROXY, CONTROL = "127.0.0.1:9730", "127.0.0.1:9731"
 S3, HTTP = "127.0.0.1:9710", "127.0.0.1:9711"
 RADOSGW = ("larder", "larder-secret")
+# What Amazon S3 sends on one connection.
+STREAM_MB_PER_SECOND = 85
 
 # The demo must not pick up the user's credentials or proxies.
 for name in list(os.environ):
@@ -40,7 +42,7 @@ def main() -> int:
     arguments = argparse.ArgumentParser(prog="up")
     arguments.add_argument("--binaries", type=Path, required=True)
     arguments.add_argument("--store", choices=("larder", "radosgw"), default="larder")
-    arguments.add_argument("--delay", default="10ms")
+    arguments.add_argument("--delay", default="30ms")
     arguments.add_argument("--nodes", type=int, choices=range(1, 8), default=1)
     arguments.add_argument("--once", action="store_true")
     arguments = arguments.parse_args()
@@ -153,6 +155,7 @@ class Demo:
             "--log", requests,
         ], PROXY, CONTROL)
         self.proxy.wait_until(f"http://{CONTROL}/stats")
+        self.counter.limit_streams(STREAM_MB_PER_SECOND * 1_000_000)
 
     def start_larder(self) -> None:
         # Start cold: remove the metadata and the cache, but keep the credentials.
@@ -194,20 +197,29 @@ class Demo:
     def measure(self) -> None:
         store = Endpoint(PROXY, *self.store_keys)
         larder = Endpoint(S3, *self.larder_keys)
-        small = f"{data.SHAPE['small']} small files, boto3 ×4"
-        tpch = f"TPC-H {', '.join(map(str, readers.QUERIES))}, DuckDB"
+        epoch = f"an epoch of {data.SHAPE['small']} small files"
+        self.read(epoch, "directly", readers.epoch_by_s3, store)
+        if self.mount:
+            self.read(epoch, "mount, cold", readers.epoch_by_mount, self.mount)
+            self.read(epoch, "mount, warm", readers.epoch_by_mount, self.mount)
+        else:
+            self.read(epoch, "S3, cold", readers.epoch_by_s3, larder)
+        self.read(epoch, "S3, warm", readers.epoch_by_s3, larder)
+
+        tpch = f"{len(readers.QUERIES)} TPC-H queries in DuckDB"
+        self.read(tpch, "directly", readers.queries_by_s3, store)
+        self.read(tpch, "S3, cold", readers.queries_by_s3, larder)
+        self.read(tpch, "S3, warm", readers.queries_by_s3, larder)
+
         megabytes = data.SHAPE["large"] * data.SHAPE["large_bytes"] >> 20
         self.large = large = f"{megabytes} MiB in {data.SHAPE['large']} files"
-        for what, read in ((tpch, readers.queries_by_s3), (small, readers.small_by_s3)):
-            self.read(what, "directly", read, store)
-            self.read(what, "S3, cold", read, larder)
-            self.read(what, "S3, warm", read, larder)
         self.read(large, "directly", readers.large_by_s3, store)
         if self.mount:
-            self.read(large, "FUSE, cold", readers.large_by_mount, self.mount)
-            self.read(large, "FUSE, warm", readers.large_by_mount, self.mount)
-            self.read(large, "S3 after FUSE", readers.large_by_s3, larder)
-            self.read(tpch, "FUSE after S3", readers.queries_by_mount, self.mount)
+            self.read(large, "mount, cold", readers.large_by_mount, self.mount)
+            self.read(large, "mount, warm", readers.large_by_mount, self.mount)
+        else:
+            self.read(large, "S3, cold", readers.large_by_s3, larder)
+        self.read(large, "S3, warm", readers.large_by_s3, larder)
 
     def measure_nodes(self) -> None:
         """Simulates a cluster on this machine, with a separate cache for each node."""
@@ -228,37 +240,39 @@ class Demo:
         print(f"reading: {what}, {how}", flush=True)
         self.counter.reset()
         start = time.monotonic()
+        cpu_start = time.process_time()
         seen = read(place)
         seconds = time.monotonic() - start
-        requests, received = self.counter.read()
+        client_seconds = time.process_time() - cpu_start
+        requests = self.counter.requests()
         first = next((row for row in self.rows if row["what"] == what), None)
         if first and first["seen"] != seen:
             raise Broken(f"{what}, {how}: the data differs from the store's")
         self.rows.append({
             "what": what, "how": how, "seen": seen, "seconds": seconds,
-            "requests": requests, "mebibytes": received / (1 << 20),
+            "client_seconds": client_seconds, "requests": requests,
         })
 
     # --- output ----------------------------------------------------------------------------
 
     def print_table(self) -> None:
         width = max(len(row["what"]) for row in self.rows)
-        line = f"\n{'what':{width}}  {'how':17}  seconds  requests to store  MiB from store"
-        print(line + "\n" + "-" * (len(line) - 1))
+        line = f"{'workload':{width}}  {'read':16}  seconds  client CPU  store requests"
+        print(f"\n{line}\n{'-' * len(line)}")
         before = None
         for row in self.rows:
             what = "" if row["what"] == before else row["what"]
             before = row["what"]
             print(
-                f"{what:{width}}  {row['how']:17}  {row['seconds']:7.2f}  "
-                f"{row['requests']:17}  {row['mebibytes']:14.1f}"
+                f"{what:{width}}  {row['how']:16}  {row['seconds']:7.2f}  "
+                f"{row['client_seconds']:10.2f}  {row['requests']:14}"
             )
         print(
-            f"\nThe store is {self.arguments.delay} away. A proxy in front of it counts requests "
-            "and bytes, and logs them in\n"
-            f"{ROOM}/requests.log. All rows of a workload returned the same data.\n"
-            "Switching front ends costs a few requests: S3 clients need each object's content type "
-            "(a HEAD),\nwhich listings omit, and the kernel reads further ahead than DuckDB.",
+            f"\nThe store answers after {self.arguments.delay} and sends {STREAM_MB_PER_SECOND} MB/s "
+            "on each connection; the defaults are\n"
+            "typical of Amazon S3. All rows of a workload returned the same data. 'client CPU' is "
+            "the\nseconds that the reader itself used: no cache makes those shorter.\n"
+            f"The requests to the store are in {ROOM}/requests.log.",
             flush=True,
         )
 

@@ -4,6 +4,8 @@ a wrong byte fails the demo instead of making it look fast."""
 
 import hashlib
 import os
+import random
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,15 +41,18 @@ class Endpoint:
         )
 
 
-def small_by_s3(endpoint: Endpoint) -> str:
-    """All small files, several at a time."""
+def epoch_by_s3(endpoint: Endpoint) -> str:
+    """Lists the small files, and reads them in a shuffled order, as a training job does."""
     client = endpoint.client()
+    pages = client.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix="small/")
+    keys = [item["Key"] for page in pages for item in page["Contents"]]
+    return _epoch(keys, lambda key: client.get_object(Bucket=BUCKET, Key=key)["Body"].read())
 
-    def read(number: int) -> bytes:
-        return client.get_object(Bucket=BUCKET, Key=f"small/{number:04}.bin")["Body"].read()
 
-    with ThreadPoolExecutor(THREADS) as pool:
-        return _digest(pool.map(read, range(SHAPE["small"])))
+def epoch_by_mount(mount: Path) -> str:
+    """The same epoch, with `open` and `read` on the mount."""
+    paths = [str(path) for path in (mount / BUCKET / "small").iterdir()]
+    return _epoch(paths, lambda path: Path(path).read_bytes())
 
 
 def large_by_s3(endpoint: Endpoint) -> str:
@@ -78,9 +83,10 @@ def queries_by_s3(endpoint: Endpoint) -> str:
     return _queries(f"s3://{BUCKET}/tpch", [LOAD_HTTPFS, secret])
 
 
-def queries_by_mount(mount: Path) -> str:
-    """TPC-H by DuckDB on files."""
-    return _queries(str(mount / BUCKET / "tpch"), [])
+def _epoch(names: list[str], read: Callable[[str], bytes]) -> str:
+    order = random.Random(0).sample(sorted(names), len(names))
+    with ThreadPoolExecutor(THREADS) as pool:
+        return _digest(pool.map(read, order))
 
 
 def _queries(place: str, before: list[str]) -> str:

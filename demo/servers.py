@@ -96,12 +96,17 @@ class Counter:
     def __init__(self, address: str):
         self.url = f"http://{address}"
 
+    def limit_streams(self, bytes_per_second: int) -> None:
+        """Limits the rate of each download."""
+        rule = {"match": {"method": "GET"}, "action": {"slow": {"bytes_per_s": bytes_per_second}}}
+        request = urllib.request.Request(f"{self.url}/faults", json.dumps([rule]).encode())
+        urllib.request.urlopen(request, timeout=10).close()
+
     def reset(self) -> None:
         request = urllib.request.Request(f"{self.url}/reset", data=b"", method="POST")
         urllib.request.urlopen(request, timeout=10).close()
 
-    def read(self) -> tuple[int, int]:
-        """Returns the requests and response bytes since the last reset."""
+    def requests(self) -> int:
+        """Returns the number of requests since the last reset."""
         with urllib.request.urlopen(f"{self.url}/stats", timeout=10) as reply:
-            stats = json.load(reply)
-        return stats["requests"], stats["reply_bytes"]
+            return json.load(reply)["requests"]
