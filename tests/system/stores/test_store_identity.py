@@ -13,7 +13,9 @@ import urllib.parse
 
 import pytest
 from botocore.exceptions import ClientError
+from support.clouds import daemon
 from support.harness import until
+from support.relay import Relay
 
 XML = """<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials>
 <AccessKeyId>{AccessKeyId}</AccessKeyId><SecretAccessKey>{SecretAccessKey}</SecretAccessKey>
@@ -201,3 +203,18 @@ def test_a_program_that_gives_none_is_quoted(make_larder, bucket, tmp_path):
     larder.spawn()
     assert larder.process.wait(60) == 5
     assert larder.log.read_text().count("log in first") == 1, larder.log.read_text()
+
+
+def test_a_role_is_assumed_at_a_real_token_service(minio, tmp_path):
+    bucket = minio.bucket()
+    minio.s3.put_object(Bucket=bucket, Key="file", Body=b"body")
+    profile = "[default]\nrole_arn = arn:aws:iam::111111111111:role/reader\ncredential_source = Environment\n"
+    (tmp_path / "config").write_text(profile)
+    with Relay(minio) as relay:
+        environment = minio.environment() | {"AWS_CONFIG_FILE": f"{tmp_path}/config", "AWS_ENDPOINT_URL": relay.url}
+        with daemon(tmp_path, None, environment) as larder:
+            larder.start()
+            larder.cli("mount", "add", "lake", f"s3://{bucket}", "--set", "profile=default")
+            assert larder.cli("cat", "/lake/file").stdout == "body"
+    [read] = [it for it in relay.answered if it.command == "GET" and it.key == "file"]
+    assert "x-amz-security-token" in read.headers and minio.access not in read.headers["authorization"]
