@@ -120,8 +120,8 @@ impl ActivityMeter {
         let before =
             self.latencies.insert((front_end, class, outcome), counts.to_vec()).unwrap_or_default();
         let before = before.into_iter().chain(std::iter::repeat(0));
-        let histogram =
-            LatencyHistogram::of(counts.iter().zip(before).map(|it| it.0.saturating_sub(it.1)));
+        let added = counts.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
+        let histogram = LatencyHistogram::of(added);
         if histogram.requests() == 0 {
             return;
         }

@@ -30,8 +30,8 @@ impl DepartedHistory {
     /// Gives the periods of `node` to its peers.
     pub(crate) async fn add(&self, node: &str, periods: Vec<(PeriodKey, Period)>) -> Result<()> {
         let mut keys = Vec::new();
-        for (at, period) in periods {
-            let key = format!("{node}/{}/{}", at.0, at.1);
+        for ((length, start), period) in periods {
+            let key = format!("{node}/{length}/{start}");
             self.map.edit(&key, Edit::Put(json!(period)))?;
             keys.push(key);
         }
@@ -48,7 +48,8 @@ impl DepartedHistory {
         let mut history = History::default();
         let entries = self.map.snapshot();
         history.extend(entries.iter().filter_map(|(key, entry)| {
-            Some((parse(key).filter(|it| !present.contains(&it.0))?.1, entry.parse()?))
+            let (_, at) = parse(key).filter(|(node, _)| !present.contains(node))?;
+            Some((at, entry.parse()?))
         }));
         history.query(now, seconds)
     }

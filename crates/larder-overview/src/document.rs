@@ -153,23 +153,25 @@ impl Overview {
     ) -> Self {
         let now = filesystem.clock().now();
         let is_owner = viewer.is_owner();
-        let views = || nodes.iter().filter_map(|it| it.1.as_ref());
-        let selected = nodes.iter().filter(|it| only.as_ref().is_none_or(|id| *id == it.0.id));
-        let selected: Vec<_> = selected.filter_map(|it| it.1.as_ref()).chain([&departed]).collect();
+        let views = || nodes.iter().filter_map(|(_, view)| view.as_ref());
+        let selected =
+            nodes.iter().filter(|(node, _)| only.as_ref().is_none_or(|id| *id == node.id));
+        let selected: Vec<_> =
+            selected.filter_map(|(_, view)| view.as_ref()).chain([&departed]).collect();
         let mut sum = Period::default();
         selected.iter().for_each(|it| sum.add(&it.past.sum));
         let activity: Vec<_> = selected.iter().filter_map(|it| it.activity.as_ref()).collect();
         let records = filesystem.mounts();
         let mounts = records.iter().filter(|record| viewer.sees_mount(record)).map(|record| {
             let stores = || views().filter_map(|it| it.stores.get(record.name.as_str()));
-            let error = stores().find_map(|it| it.0.as_deref());
+            let error = stores().find_map(|(error, _)| error.as_deref());
             MountSummary {
                 name: record.display_name(),
                 uri: record.uri.clone(),
                 figures: sum.mounts.get(record.name.as_str()).copied().unwrap_or_default(),
                 error: error
                     .map(|it| if is_owner { it } else { "the last request failed" }.to_owned()),
-                held_reads: stores().map(|it| it.1).sum(),
+                held_reads: stores().map(|(_, held_reads)| held_reads).sum(),
             }
         });
         let rows = |by, sees: &dyn Fn(&TopRow) -> bool| {
@@ -202,7 +204,7 @@ impl Overview {
             clients: rows(GroupBy::Client, &|_| is_owner),
             readers: rows(GroupBy::Reader, &|it| viewer.sees_key(&it.key) && viewer.sees(&it.name)),
             refusals,
-            teams: sum.teams.into_iter().filter(|it| viewer.sees_key(it.0.as_str())).collect(),
+            teams: sum.teams.into_iter().filter(|(key, _)| viewer.sees_key(key)).collect(),
             rules: sum_rules(&selected, viewer),
             jobs: JobSummary::all(jobs, viewer, &failed),
             nodes: nodes

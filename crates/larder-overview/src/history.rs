@@ -157,8 +157,8 @@ impl History {
     /// Returns the totals of the periods with traffic.
     pub(crate) fn totals(&self) -> Vec<(PeriodKey, Period)> {
         let totals = |Period { mounts, teams, .. }| Period { mounts, teams, ..Period::default() };
-        let active = self.periods.iter().filter(|it| !it.1.mounts.is_empty());
-        active.map(|it| (*it.0, totals(it.1.clone()))).collect()
+        let active = self.periods.iter().filter(|(_, period)| !period.mounts.is_empty());
+        active.map(|(at, period)| (*at, totals(period.clone()))).collect()
     }
 
     pub(crate) fn extend(&mut self, periods: impl IntoIterator<Item = (PeriodKey, Period)>) {

@@ -29,7 +29,7 @@ pub(crate) struct Percentiles {
 impl LatencyHistogram {
     /// Creates a histogram from one count per bound in `BUCKET_BOUNDS`, and one for longer times.
     pub(crate) fn of(counts: impl IntoIterator<Item = u64>) -> Self {
-        Self(bounds().chain([UNBOUNDED]).zip(counts).filter(|it| it.1 > 0).collect())
+        Self(bounds().chain([UNBOUNDED]).zip(counts).filter(|(_, count)| *count > 0).collect())
     }
 
     pub(crate) fn add(&mut self, more: &Self) {
@@ -57,7 +57,7 @@ impl LatencyHistogram {
     /// returns the highest bound for the unbounded one.
     fn quantile(&self, quantile: f64) -> Option<f64> {
         let mut rank = quantile * self.requests() as f64;
-        for (&upper, &count) in self.0.iter().filter(|it| *it.1 > 0) {
+        for (&upper, &count) in self.0.iter().filter(|(_, count)| **count > 0) {
             if rank <= count as f64 {
                 let lower = bounds().take_while(|it| *it < upper).last().unwrap_or(0);
                 let width = if upper == UNBOUNDED { 0 } else { upper - lower };

@@ -331,7 +331,7 @@ impl StatsRecorder {
         let nodes = join_all(queries).await;
         let seconds = i64::from(seconds);
         let present: Vec<_> =
-            nodes.iter().filter(|it| it.1.is_some()).map(|it| &*it.0.id).collect();
+            nodes.iter().filter(|(_, view)| view.is_some()).map(|(node, _)| &*node.id).collect();
         let departed = self.departed.get().filter(|_| only.is_none());
         let past = departed.map(|it| it.query(self.now(), seconds, &present)).unwrap_or_default();
         let scope =

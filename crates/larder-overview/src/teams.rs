@@ -28,8 +28,9 @@ impl TeamUsage {
         let waits = Phase::ALL
             .into_iter()
             .zip(waited)
-            .filter(|it| it.0 != Phase::Client && !it.1.is_zero());
-        let waited = waits.map(|it| (it.0.as_str().to_owned(), it.1.as_secs_f64())).collect();
+            .filter(|(phase, time)| *phase != Phase::Client && !time.is_zero());
+        let waited =
+            waits.map(|(phase, time)| (phase.as_str().to_owned(), time.as_secs_f64())).collect();
         let cost = prices.map_or(0.0, |it| it.cost(misses as f64, missed_bytes as f64));
         Self { reads, misses, cost, waited }
     }
@@ -37,6 +38,8 @@ impl TeamUsage {
     pub(crate) fn add(&mut self, more: &Self) {
         (self.reads, self.misses) = (self.reads + more.reads, self.misses + more.misses);
         self.cost += more.cost;
-        more.waited.iter().for_each(|it| *self.waited.entry(it.0.clone()).or_default() += it.1);
+        for (cause, seconds) in &more.waited {
+            *self.waited.entry(cause.clone()).or_default() += seconds;
+        }
     }
 }

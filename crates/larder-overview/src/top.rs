@@ -83,11 +83,11 @@ impl TopTables {
             [|it| it.missed_bytes, |it| it.misses, |it| it.reads, |it| it.refusals];
         let mut all: Vec<_> = self.0.iter().collect();
         let mut kept = BTreeMap::new();
-        for kind in all.chunk_by_mut(|one, other| one.0.0 == other.0.0) {
+        for kind in all.chunk_by_mut(|((one, ..), _), ((other, ..), _)| one == other) {
             for measure in measures {
-                kind.sort_by_key(|it| Reverse(measure(it.1)));
-                let first = kind.iter().take(limit).filter(|it| measure(it.1) > 0);
-                kept.extend(first.map(|it| (it.0.clone(), *it.1)));
+                kind.sort_by_key(|(_, counts)| Reverse(measure(counts)));
+                let first = kind.iter().take(limit).filter(|(_, counts)| measure(counts) > 0);
+                kept.extend(first.map(|&(subject, counts)| (subject.clone(), *counts)));
             }
         }
         self.0 = kept;
@@ -95,16 +95,16 @@ impl TopTables {
 
     /// Returns the rows of one kind, sorted by missed bytes in descending order.
     pub(crate) fn rows(&self, by: GroupBy) -> Vec<TopRow> {
-        let rows =
-            self.0.iter().filter(|it| it.0.0 == by).map(|((_, name, key), &(mut counts))| {
-                if by == GroupBy::Prefix
-                    && let Some(lent) = self.0.get(&(GroupBy::Lent, name.clone(), String::new()))
-                {
-                    counts.misses = counts.misses.saturating_sub(lent.misses);
-                    counts.missed_bytes = counts.missed_bytes.saturating_sub(lent.missed_bytes);
-                }
-                TopRow { name: name.clone(), key: key.clone(), counts }
-            });
+        let rows = self.0.iter().filter(|((kind, ..), _)| *kind == by);
+        let rows = rows.map(|((_, name, key), &(mut counts))| {
+            if by == GroupBy::Prefix
+                && let Some(lent) = self.0.get(&(GroupBy::Lent, name.clone(), String::new()))
+            {
+                counts.misses = counts.misses.saturating_sub(lent.misses);
+                counts.missed_bytes = counts.missed_bytes.saturating_sub(lent.missed_bytes);
+            }
+            TopRow { name: name.clone(), key: key.clone(), counts }
+        });
         let mut rows: Vec<TopRow> = rows.collect();
         rows.sort_by_key(|it| Reverse((it.counts.missed_bytes, it.counts.bytes)));
         rows
