@@ -2,12 +2,16 @@
 //! The statistics of all nodes, aggregated for one viewer. The HTTP front end's `openapi.json`
 //! documents each field.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use larder_client::{
     Filesystem,
-    dataset::RuleReport,
+    dataset::{PinReport, RuleReport},
     message::{DiskReport, NodeReport},
+    rights::AccessControl,
 };
 use larder_core::UnixMillis;
 use larder_protocol::wire::{
@@ -20,6 +24,8 @@ use crate::{
     NodeView, TeamUsage, TopRow, TrafficStats, Viewer,
     findings::{self, Finding},
     history::{Period, steps},
+    pending_writes::PendingWrites,
+    teams::TeamPins,
     timeline::{ActivitySummary, Timeline},
     top::GroupBy,
 };
@@ -63,6 +69,9 @@ pub struct Overview {
     /// What each access key has used.
     #[serde(default)]
     pub teams: BTreeMap<String, TeamUsage>,
+    /// The pins of the named keys that have a share or are in `teams`.
+    #[serde(default)]
+    team_pins: BTreeMap<String, TeamPins>,
     /// The rules and shares, with what all nodes have cached under them.
     #[serde(default)]
     pub rules: Vec<RuleReport>,
@@ -89,6 +98,9 @@ struct NodeSummary {
     activity: Option<ActivitySummary>,
     disks: Vec<DiskReport>,
     stuck_files: Option<u64>,
+    /// `None` if the node did not report them.
+    #[serde(default)]
+    pending_writes: Option<PendingWrites>,
     broken_files: usize,
 }
 
@@ -142,6 +154,22 @@ impl Overview {
             .iter()
             .find(|it| it.path.strip_prefix("key ") == Some(key))
             .map(|it| it.resident_bytes)
+    }
+
+    /// Gives each team of the overview its pins, as far as `viewer` may list them.
+    #[must_use]
+    pub fn with_pins(
+        self,
+        mut pins: Vec<PinReport>,
+        rights: &AccessControl,
+        viewer: &Viewer,
+    ) -> Self {
+        pins.retain(|it| viewer.sees(&format!("{}/", it.path.trim_end_matches('/'))));
+        let with_share = self.rules.iter().filter_map(|it| it.path.strip_prefix("key "));
+        let keys: BTreeSet<_> = self.teams.keys().map(String::as_str).chain(with_share).collect();
+        let pins_of =
+            |key: &str| Some((key.to_owned(), TeamPins::of(&rights.named_identity(key), &pins)?));
+        Self { team_pins: keys.into_iter().filter_map(pins_of).collect(), ..self }
     }
 
     pub(crate) fn of(
@@ -205,6 +233,7 @@ impl Overview {
             readers: rows(GroupBy::Reader, &|it| viewer.sees_key(&it.key) && viewer.sees(&it.name)),
             refusals,
             teams: sum.teams.into_iter().filter(|(key, _)| viewer.sees_key(key)).collect(),
+            team_pins: BTreeMap::new(),
             rules: sum_rules(&selected, viewer),
             jobs: JobSummary::all(jobs, viewer, &failed),
             nodes: nodes
@@ -230,13 +259,13 @@ impl StatsInterval {
 impl NodeSummary {
     fn of(report: NodeReport, view: Option<NodeView>, is_owner: bool) -> Self {
         let figures = view.as_ref().map(|it| it.past.sum.total());
-        let NodeView { activity, mut disks, stuck_files, broken_files, .. } =
+        let NodeView { activity, mut disks, stuck_files, pending_writes, broken_files, .. } =
             view.unwrap_or_default();
         for disk in disks.iter_mut().filter(|_| !is_owner) {
             (disk.directory, disk.fault) = (String::new(), None);
         }
         let activity = activity.map(|it| ActivitySummary::of(it.values()));
-        Self { report, figures, activity, disks, stuck_files, broken_files }
+        Self { report, figures, activity, disks, stuck_files, pending_writes, broken_files }
     }
 }
 

@@ -8,7 +8,7 @@
 
 use larder_client::{
     message::{DiskReport, DiskState, MountReport, NodeReport, OmittedReport},
-    waiting::{WaitingReport, WaitingState},
+    waiting::WaitingReport,
 };
 use larder_control::{
     Check, FeedReport, HealthProblem, StatusDocument,
@@ -17,7 +17,7 @@ use larder_control::{
 };
 use larder_core::StoreKind;
 
-use crate::NodeView;
+use crate::{NodeView, pending_writes::is_failing};
 
 /// The suggested fix for unreachable nodes.
 const AWAY_REMEDY: &str = "start the missing nodes, or run `larder forget NODE` for any that is \
@@ -169,11 +169,7 @@ fn writes(report: &mut Report<'_>, status: &StatusDocument) {
         let files = count(kept.count, "written file");
         report.add(Fail, format!("{files} not uploaded; `larder status --verbose` has the remedy"));
     }
-    // A file that is being sent again keeps the error of its last attempt.
-    let stuck = files.oldest.iter().filter(|it| {
-        it.why.is_some() || matches!(it.state, WaitingState::Refused | WaitingState::Left)
-    });
-    let stuck: Vec<_> = stuck.collect();
+    let stuck: Vec<_> = files.oldest.iter().filter(|it| is_failing(it)).collect();
     let Some(first) = stuck.first() else { return };
     let at_least = if files.count > files.oldest.len() as u64 { "at least " } else { "" };
     let detail = format!(

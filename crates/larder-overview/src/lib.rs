@@ -15,6 +15,7 @@ pub mod health;
 mod history;
 mod latency;
 mod observer;
+mod pending_writes;
 mod stats;
 mod teams;
 mod timeline;

@@ -32,6 +32,7 @@ use crate::{
     activity::ActivityMeter,
     document::OverviewScope,
     history::{History, HistoryRange, Period, RETENTION, TICK},
+    pending_writes::PendingWrites,
     timeline::ActivitySteps,
 };
 
@@ -63,6 +64,9 @@ pub struct NodeView {
     /// The number of written files whose upload to the store is stuck; `None` if the disk does not
     /// respond.
     pub(crate) stuck_files: Option<u64>,
+    /// `None` while the node starts, if the disk does not respond, or from a release that does not
+    /// report them.
+    pub(crate) pending_writes: Option<PendingWrites>,
     pub(crate) broken_files: usize,
     pub(crate) job_failures: Vec<JobFailure>,
     /// The results of the health checks. `None` from a release that does not run them.
@@ -283,12 +287,13 @@ impl StatsRecorder {
         let StatusDocument { waiting, broken_files, job_failures, mut problems, .. } =
             status.0().await?;
         problems.iter_mut().for_each(|it| it.truncate(PROBLEMS_MAX));
+        let pending_writes = waiting.as_ref().map(PendingWrites::of);
         let stuck_files = waiting.map(|waiting| {
             let is_stuck = |state| matches!(state, WaitingState::Refused | WaitingState::Left);
             let stuck = waiting.files.oldest.iter().filter(|it| is_stuck(it.state));
             waiting.kept.count + stuck.count() as u64
         });
-        Ok(NodeView { stuck_files, broken_files, job_failures, problems, ..view })
+        Ok(NodeView { stuck_files, pending_writes, broken_files, job_failures, problems, ..view })
     }
 
     /// Returns the cluster's current state and its statistics for the last `since`. With `only`,

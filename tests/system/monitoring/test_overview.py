@@ -2,12 +2,15 @@
 """How a cluster does and did, in a terminal and by the API."""
 
 import json
+import time
+from io import FileIO
 
 import openapi_spec_validator
-from support.harness import call, until
+from support.harness import WAIT_S, call, until
 from support.named_keys import allow, client, deny, get, give
 from support.nodes import others, report
 from support.overviews import api, own, write_past
+from support.proxied_lake import error_of
 
 
 def rows(told, table, field):
@@ -56,6 +59,49 @@ def test_each_key_sees_the_names_that_it_may_list(writable):
     assert api(writable, "free", owner, order, sent={**order, "path": "/lake/"}) == 403
     assert api(writable, "free", owner, order, service="s3") == 403
     assert api(writable, "free", owner, order)["files"] == 1
+
+
+def test_a_team_has_the_pins_of_the_directories_that_it_may_write(larder, origin, bucket):
+    for key, length in [("vision/a", 1_000), ("vision/inner/b", 200), ("visionary/c", 30), ("drop/d", 4)]:
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=bytes(length))
+    reads = allow(["s3:GetObject", "s3:ListBucket"])
+    vision = give(larder, "vision", [reads, allow("s3:PutObject", "lake/vision/*")], "--share", "1MiB")
+    reader = give(larder, "reader", [reads], "--share", "1MiB")
+    blind = give(larder, "blind", [allow("s3:PutObject", "lake/drop/*")], "--share", "1MiB")
+    unshared = give(larder, "unshared", [reads, allow("s3:PutObject", "lake/vision/inner/*")])
+    for directory in ["vision/inner", "vision", "visionary", "drop"]:
+        larder.cli("load", f"/lake/{directory}", "--pin")
+    assert get(client(larder, unshared), "drop/d") == bytes(4)
+    pins = lambda pair: api(larder, "overview", pair)["team_pins"]
+    assert pins(own(larder)) == {
+        "vision": {"paths": ["/lake/vision/"], "bytes": 1_200},
+        "unshared": {"paths": ["/lake/vision/inner/"], "bytes": 200},
+        "blind": {"paths": ["/lake/drop/"], "bytes": 4},
+    }
+    assert [list(pins(it)) for it in (vision, reader, blind, None)] == [["vision"], [], [], []]
+    larder.cli("pins", "--release", "/lake/drop")
+    assert "blind" not in pins(own(larder))
+
+
+def test_any_node_counts_the_pending_writes_of_each(make_cluster, proxy):
+    writer, other = make_cluster(2, mounted=True, writable=["lake"]).nodes
+    pending = lambda: [it["pending_writes"] for it in api(other, "overview")["nodes"]]
+    none = {"files": 0, "bytes": 0, "since": None, "failing_files": 0, "kept_files": 0, "kept_bytes": 0}
+    assert pending() == [none, none]
+    unsynced = FileIO(writer.fuse / "lake/unsynced", "w")
+    unsynced.write(b"123")
+    proxy.faults({"match": {"method": "PUT", "path_contains": "refused"}, "action": {"status": {"code": 403}}})
+    assert error_of((writer.fuse / "lake/refused").write_text, "12345")
+    idle, busy = pending()
+    assert idle == none and abs(busy["since"] / 1_000 - time.time()) < WAIT_S
+    assert busy == {**none, "files": 2, "bytes": 8, "since": busy["since"], "failing_files": 1}
+    assert "unsynced" not in json.dumps(api(other, "overview"))
+    writer.kill()
+    error_of(unsynced.close)
+    assert pending() == [none, None]
+    proxy.faults()
+    writer.start()
+    until(lambda: pending() == [none, {**none, "kept_files": 1, "kept_bytes": 3}], explain=pending)
 
 
 def test_a_job_with_failures_is_not_hidden_by_later_ones(larder, origin, bucket, tmp_path):

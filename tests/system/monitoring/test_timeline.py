@@ -111,5 +111,6 @@ def test_a_node_of_the_previous_release_only_lacks_the_graphs(make_cluster, orig
     until(lambda: "s3" in total(new)["latency"])
     told = api(new, "overview")
     assert told["is_complete"] and [it["activity"] is None for it in told["nodes"]] == [False, True]
+    assert [it["pending_writes"] is None for it in told["nodes"]] == [False, True]
     assert told["total"]["reads"] == 2 and told["timeline"]["total"]["latency"]["s3"]["requests"] == 1
     assert json.loads(old.cli("--json", "top").stdout)["total"]["reads"] == 2

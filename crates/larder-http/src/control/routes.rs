@@ -108,7 +108,9 @@ pub(crate) async fn overview(call: Call, Params(query): Params<SinceQuery>) -> J
     let since = Duration::from_secs(seconds.unwrap_or(24 * 3_600));
     let jobs = call.context.jobs.reports();
     let viewer = Viewer::of(&call.caller);
-    Ok(Json(call.context.observer.overview(since, node.as_deref(), jobs, &viewer).await?))
+    let overview = call.context.observer.overview(since, node.as_deref(), jobs, &viewer).await?;
+    let pins = call.context.jobs.pins();
+    Ok(Json(overview.with_pins(pins, call.context.filesystem.rights(), &viewer)))
 }
 
 async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<ListPage> {
