@@ -9,8 +9,8 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect, sync_playwright
 from support.cache_disks import DISK_WAIT, Lake, fill, state_of
 from support.harness import FULL, ROOT, until
-from support.named_keys import get
-from support.overviews import api, write_past
+from support.named_keys import allow, client, get, give
+from support.overviews import api, own, write_past
 from support.stores import mount
 
 pytestmark = FULL
@@ -49,8 +49,8 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
     has = lambda place, text: expect(page.locator(place).first).to_contain_text(text)
     page.goto(larder.http)
     has("h1", "All is well")
-    has("#savings", "48.00")
-    has("#savings", "The hit ratio fell from 87 % to 59 % since")
+    has("#bill", "48.00")
+    has("#bill", "The hit ratio fell from 87 % to 59 % since")
     has("#misses", "in the last day")
     is_readable(page, "public")
     page.keyboard.press("Tab")
@@ -97,6 +97,41 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
     has("h1", "Larder is not responding")
 
 
+def test_teams_and_pending_writes_come_before_the_graphs(page, larder, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="<b>v/a", Body=bytes(2_048))
+    give(larder, "vision", [allow("*", "lake/<b>v/*")], "--share", "1MiB")
+    larder.cli("load", "/lake/<b>v", "--pin")
+    assert get(client(larder, {**own(larder), "SecretAccessKey": "wrong"}), "a") == "SignatureDoesNotMatch"
+    told = api(larder, "overview", own(larder))
+    told["teams"]["-"]["reads"] = 7
+    [node] = told["nodes"]
+    pending = {"files": 101, "bytes": 1 << 20, "since": told["now"], "failing_files": 2, "kept_files": 1, "kept_bytes": 5}
+    told["nodes"] += [
+        {**node, "address": "away", "figures": None, "pending_writes": None},
+        {**node, "address": "old", "stuck_files": 3, "pending_writes": None},
+        {**node, "address": "<b>writer", "pending_writes": pending},
+    ]
+    page.goto(larder.http)
+    page.get_by_label("Access key").fill(larder.access)
+    page.get_by_label("Secret key").fill(larder.secret)
+    page.get_by_role("button", name="Show names").click()
+    expect(page.locator("#datasets")).to_contain_text("/lake/<b>v/")
+    first = ["Datasets", "Teams", "Pending writes", "Bill", "Hits"]
+    assert [it.partition(" in the last")[0] for it in page.locator("h2").all_inner_texts()[:5]] == first
+    expect(page.locator("#teams tbody tr")).to_contain_text(["vision0 Bof 1 MiB2 KiB/lake/<b>v/"])
+    expect(page.locator("#writes")).to_contain_text("Every written file is in its store")
+    page.route("**/overview*", lambda it: it.fulfill(json=told))
+    expect(page.locator("#writes tbody tr")).to_have_text([
+        re.compile(r"<b>writer101 files, 1\sMiBwaiting since .*at least 2 files1 file, 5\sB"),
+        re.compile(r"oldunknown.*earlier release3 files failing or set aside"),
+        "awayunknownthe node is not responding",
+    ])
+    expect(page.locator("#teams")).to_contain_text("Reads without a key: 7.")
+    expect(page.locator("#teams tbody th")).to_have_text(["vision"])
+    assert page.locator("b").count() == page.get_by_text("-", exact=True).count() == 0
+    is_readable(page, "teams")
+
+
 def test_of_a_hundred_nodes_the_sick_one_comes_first(page, larder):
     """The answer of one node, repeated."""
     told = api(larder, "overview")
@@ -119,7 +154,7 @@ def test_the_url_holds_the_period_and_the_node(page, make_cluster, origin, bucke
     def shows(period, reads, node):
         expect(page.locator("#misses")).to_contain_text(f"in the last {period}")
         expect(page.locator("#period :checked")).to_have_text(period)
-        expect(page.locator("#savings")).to_contain_text(f"of {reads} reads")
+        expect(page.locator("#bill")).to_contain_text(f"of {reads} reads")
         expect(page.locator("#node")).to_have_value(node)
 
     page.goto(f"{first.http}/?period=constructor")

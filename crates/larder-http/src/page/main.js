@@ -124,7 +124,7 @@ byId("key").onsubmit = async (event) => {
   byId("secret").value = "";
   await refresh();
   if (!signer) return;
-  byId("top").focus();
+  byId("datasets").focus({ preventScroll: true });
   await Promise.all([listSnapshots(), listDatasets()]);
 };
 

@@ -9,7 +9,7 @@ const DATE_TIME = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "sho
 /** @param {number} value */
 const count = (value) => (value < 1e6 ? Math.round(value).toLocaleString("en") : COMPACT.format(value));
 /** @param {number} value */
-const money = (value) => (value > 0 && value < 0.01 ? "< 0.01" : value.toFixed(2));
+const money = (value) => (value > 0 && value < 0.01 ? "<\u00a00.01" : value.toFixed(2));
 /** Never rounds up to 100 %. @param {number} part @param {number} whole */
 const percent = (part, whole) => (whole ? `${Math.min(part < whole ? 99 : 100, Math.round((100 * part) / whole))}\u00a0%` : "–");
 /** @param {number} seconds */

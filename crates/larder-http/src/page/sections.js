@@ -31,10 +31,62 @@ function nodeActivity({ activity }) {
   return [element("div", { class: "latencies" }, latencies.join(", ")), styled(errors ? "bad" : "", count(errors))];
 }
 
+/** What the API calls the key of a request that had no valid one. */
+const NO_KEY = "-";
+/** @param {string} key */
+const keyName = (key) => (key === NO_KEY ? "no key" : key);
+/** @param {string} key */
+const teamName = (key) => (/^uid:\d+$/.test(key) ? withNote(key, "local user") : key);
+
+/** @param {Api["Rule"]} [share] */
+function shareUsage(share) {
+  if (!share) return "no share";
+  const [used, limit] = [share.resident_bytes, share.quota_bytes ?? 0];
+  if (!share.is_cluster_wide) return withNote(size(used), `of ${size(limit)} on each node`);
+  return withNote(styled("", bar(`Share of ${share.path}`, used, limit), size(used)), `of ${size(limit)}`);
+}
+
+/** The most directories that a team's row names. */
+const TEAM_PINS_MAX = 3;
+
+/** @param {Api["TeamPins"]} [pins] */
+function teamPins(pins) {
+  if (!pins) return "none";
+  const more = pins.paths.length - TEAM_PINS_MAX;
+  return withNote(size(pins.bytes), `${pins.paths.slice(0, TEAM_PINS_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`);
+}
+
+/** The cells for a team's hits, cost and waits. @param {Api["Team"] | undefined} usage @param {Api["Overview"]} overview */
+function teamReads(usage, { has_prices }) {
+  const { reads = 0, misses = 0, cost = 0, waited = {} } = usage ?? {};
+  const waits = Object.entries(waited).sort(([, a], [, b]) => b - a).map(([cause, seconds]) => `${cause}\u00a0${latency(seconds)}`);
+  return [percent(reads - misses, reads), has_prices ? money(cost) : "–", waits.join(", ")];
+}
+
+/** A node looks for failing uploads only among this many of its oldest files. */
+const FILES_LISTED_MAX = 100;
+/** @param {number} files */
+const fileCount = (files) => `${count(files)} ${files === 1 ? "file" : "files"}`;
+/** @param {Api["Node"]} node */
+const hasStuckWrites = (node) => !!(node.stuck_files || node.pending_writes?.failing_files);
+
+/** The cells for a node's pending, failing and set-aside files. @param {Api["Node"]} node */
+function pendingWrites({ pending_writes: it, figures, stuck_files }) {
+  if (!it) {
+    const reason = !figures ? "the node is not responding" : stuck_files === null ? "its state directory is not responding" : "the node is starting, or runs an earlier release";
+    return [withNote(styled("warn", "unknown"), reason), stuck_files ? styled("bad", `${fileCount(stuck_files)} failing or set aside`) : "", ""];
+  }
+  return [
+    it.files ? withNote(`${fileCount(it.files)}, ${size(it.bytes)}`, it.since ? `waiting${since(it.since)}` : "") : "none",
+    it.failing_files ? styled("bad", it.files > FILES_LISTED_MAX ? "at least " : "", fileCount(it.failing_files)) : "none",
+    it.kept_files ? styled("bad", `${fileCount(it.kept_files)}, ${size(it.kept_bytes)}`) : "none",
+  ];
+}
+
 /** @param {string} head @param {Api["Row"][]} rows */
 const missTable = (head, rows) =>
   table(`Misses: ${head}`, [head, "Bytes missed", "Reads missed", "Hits", "Bytes read"], rows.map((it) => [
-    withNote(it.name, it.key ?? ""), size(it.missed_bytes), count(it.misses), percent(it.reads - it.misses, it.reads), size(it.bytes),
+    withNote(keyName(it.name), keyName(it.key ?? "")), size(it.missed_bytes), count(it.misses), percent(it.reads - it.misses, it.reads), size(it.bytes),
   ]));
 
 /** The smallest hit ratio drop to report, and the minimum number of reads before and after it. */
@@ -82,8 +134,47 @@ const SECTIONS = {
     return more.length ? [more.length > 4 ? collapsible(`${more.length} more`, list) : list] : [];
   },
 
-  savings(overview) {
-    const { total, steps, has_prices } = overview;
+  teams(overview) {
+    const { teams, rules } = overview;
+    const shares = new Map(rules.filter((it) => it.path.startsWith("key ")).map((it) => [it.path.slice(4), it]));
+    const [usages, pins] = [new Map(Object.entries(teams)), new Map(Object.entries(overview.team_pins))];
+    // A key that was only denied has used nothing.
+    const readers = [...usages].filter(([, it]) => it.reads).map(([key]) => key);
+    const keys = new Set([...shares.keys(), ...pins.keys(), ...readers.filter((it) => it !== NO_KEY)]);
+    const rows = [...keys].map((key) => [teamName(key), shareUsage(shares.get(key)), teamPins(pins.get(key)), ...teamReads(usages.get(key), overview)]);
+    const keyless = usages.get(NO_KEY);
+    return [
+      table("Teams", ["Team", "Share used", "Pinned", "Hits", "Cost", "Reads waited for"], rows),
+      pins.size ? element("small", {}, "A team's pins are those in directories that its key may write. They count against no share.") : "",
+      keyless?.reads ? element("small", {}, `Reads without a key: ${count(keyless.reads)}${overview.has_prices ? `, at a cost of ${money(keyless.cost)}` : ""}.`) : "",
+    ];
+  },
+
+  writes(overview) {
+    const nodes = selectedNodes(overview).sort((a, b) => +hasStuckWrites(b) - +hasStuckWrites(a) || byAddress(a, b));
+    const pending = nodes.filter(({ pending_writes: it }) => !it || it.files || it.kept_files);
+    if (!pending.length) return [element("p", {}, "None. Every written file is in its store.")];
+    return [
+      table("Pending writes", ["Node", "Not uploaded yet", "Failing", "Set aside"], pending.map((it) => [nodeName(it), ...pendingWrites(it)])),
+      element("small", {}, pending.length < nodes.length ? "The other nodes have none. " : "", "Run ", element("code", {}, "larder status --verbose"), " on a node to see its files."),
+    ];
+  },
+
+  bill(overview) {
+    const { total, has_prices } = overview;
+    return [
+      definitionList({
+        Spent: has_prices ? withNote(money(total.cost), "at the stores") : withNote("–", "no mount has prices"),
+        Saved: has_prices ? withNote(money(total.saved_cost), "by reading from the cache") : "–",
+        Hits: withNote(hits(total), `of ${count(total.reads)} reads`),
+        "Requests saved": withNote(count(total.saved_requests), `of reads and lookups; ${count(total.store_requests)} sent to stores`),
+        "Bytes saved": withNote(size(total.saved_bytes), `${size(total.store_bytes)} fetched from stores`),
+      }),
+      element("p", {}, ...hitRatioDrop(overview)),
+    ];
+  },
+
+  hits({ steps }) {
     const minutes = (steps[1].at - steps[0].at) / 60_000;
     const step = minutes < 60 ? "minute" : minutes === 60 ? "hour" : `${minutes / 60} hours`;
     const shared = { times: steps.map((it) => it.at), step: minutes * MINUTE, hasColumns: true };
@@ -91,13 +182,6 @@ const SECTIONS = {
     const fetched = steps.map(({ figures: it }) => (it.reads || it.store_bytes ? it.store_bytes : null));
     const busy = steps.filter(({ figures }) => figures.reads || figures.store_requests).reverse();
     return [
-      definitionList({
-        Hits: withNote(hits(total), `of ${count(total.reads)} reads`),
-        "Requests saved": withNote(count(total.saved_requests), `of reads and lookups; ${count(total.store_requests)} sent to stores`),
-        "Bytes saved": withNote(size(total.saved_bytes), `${size(total.store_bytes)} fetched from stores`),
-        "Money saved": has_prices ? withNote(money(total.saved_cost), `${money(total.cost)} spent`) : withNote("–", "no mount has prices"),
-      }),
-      element("p", {}, ...hitRatioDrop(overview)),
       element("div", { class: "charts" },
         graph({ ...shared, title: "Reads that hit the cache", unit: UNITS.ratio, empty: "No reads", series: [{ name: "Hits", style: 0, values: ratios }] }),
         graph({ ...shared, title: `Bytes from stores per ${step}`, unit: UNITS.bytes, empty: "No reads", series: [{ name: "Fetched", style: 0, values: fetched }] })),
@@ -151,21 +235,10 @@ const SECTIONS = {
     overview.is_owner ? collapsible("By client address", missTable("Client", overview.clients)) : "",
   ] : [],
 
-  teams({ teams, rules, has_prices }) {
-    const shares = new Map(rules.filter((it) => it.path.startsWith("key ")).map((it) => [it.path.slice(4), it]));
-    const rows = [...new Set([...shares.keys(), ...Object.keys(teams)])].map((key) => {
-      const [share, { reads = 0, misses = 0, cost = 0, waited = {} }] = [shares.get(key), teams[key] ?? {}];
-      const waits = Object.entries(waited).sort((a, b) => b[1] - a[1]).map(([cause, seconds]) => `${cause}\u00a0${latency(seconds)}`);
-      const limit = `of ${size(share?.quota_bytes ?? 0)}${share?.is_cluster_wide ? "" : " on each node"}`;
-      return [key, share ? withNote(size(share.resident_bytes), limit) : "no share", percent(reads - misses, reads), has_prices ? money(cost) : "–", waits.join(", ")];
-    });
-    return [table("Teams", ["Access key", "Cached", "Hits", "Cost", "Reads waited for"], rows)];
-  },
-
   jobs: ({ jobs }) => [table("Jobs", ["Job", "Progress", "State"], jobs.map(job))],
 
   refusals({ total, refusals }) {
-    const rows = refusals.map((it) => [it.name === "/" ? "Unknown key or wrong signature" : it.name, it.key ?? "", count(it.refusals)]);
+    const rows = refusals.map((it) => [it.name === "/" ? "Unknown key or wrong signature" : it.name, keyName(it.key ?? ""), count(it.refusals)]);
     const message = total.refusals ? `Denied requests: ${count(total.refusals)}.` : "None.";
     return [element("p", {}, message), rows.length ? table("Denied requests", ["Prefix", "Access key", "Count"], rows) : ""];
   },
