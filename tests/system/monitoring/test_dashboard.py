@@ -132,6 +132,14 @@ def test_teams_and_pending_writes_come_before_the_graphs(page, larder, origin, b
     is_readable(page, "teams")
 
 
+def test_a_mistyped_path_is_not_shown_as_a_failure(page, larder):
+    assert larder.cli("load", "/lake/typo", check=False).returncode == 3
+    assert larder.cli("load", "/lake/typo", "--as", "nobody", check=False).returncode == 2
+    page.goto(larder.http)
+    expect(page.locator("h1")).to_have_text("All is well.")
+    expect(page.locator("#jobs td[data-head=State]")).to_have_text(["no files found"])
+
+
 def test_of_a_hundred_nodes_the_sick_one_comes_first(page, larder):
     """The answer of one node, repeated."""
     told = api(larder, "overview")

@@ -113,7 +113,9 @@ function job(it) {
   const [done, all] = it.bytes_found ? [it.bytes, it.bytes_found] : [it.files, it.files_found];
   const progress = styled("", bar(`Job ${it.id}`, done, all), percent(done, all), it.is_listed ? "" : " of the files listed so far");
   const left = it.rate?.seconds_left ? `, ${duration(it.rate.seconds_left)} left` : "";
-  const state = styled(it.needs_care ? "warn" : "", it.outcome, it.failed_files ? `, ${count(it.failed_files)} failed ` : " ");
+  // Such a job was given a path without files, and needs no repair.
+  const isEmpty = it.outcome === "failed" && it.is_listed && !it.needs_care && !it.files_found && !it.failed_files;
+  const state = styled(it.needs_care ? "warn" : "", isEmpty ? "no files found" : it.outcome, it.failed_files ? `, ${count(it.failed_files)} failed ` : " ");
   const [verb, value] = it.state === "running" ? ["Pause", "paused"] : ["Resume", "running"];
   if (["running", "paused"].includes(it.state)) {
     state.append(element("button", { class: "owned", name: it.id, value, "aria-label": `${verb} job ${it.id}` }, verb));
