@@ -67,7 +67,7 @@ MUTANTS = [
     Mutant(
         "a listing from before a change is cached",
         "invalidation/answers.rs",
-        "timeline.last_change_below(&key.1.prefix) > sent",
+        "timeline.last_change_below(&key.request.prefix) > sent",
     ),
     Mutant(
         "a new answer leaves the listings that it contradicts",

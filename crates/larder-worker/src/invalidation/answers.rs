@@ -104,13 +104,13 @@ impl Invalidator {
             return false;
         }
         let [has_lease, others @ ..] =
-            Need::page(mount, &key.1, &listed.page).map(|it| self.interests.covers(it, sent));
-        let has_changes = timeline.last_change_below(&key.1.prefix) > sent
+            Need::page(mount, &key.request, &listed.page).map(|it| self.interests.covers(it, sent));
+        let has_changes = timeline.last_change_below(&key.request.prefix) > sent
             || !has_lease
             || others.contains(&false);
-        let mut is_current = self.expire_unlisted(mount, &key.1, listed) && !has_changes;
+        let mut is_current = self.expire_unlisted(mount, &key.request, listed) && !has_changes;
         let files = listed.page.entries.iter().filter(|entry| entry.status.version.is_known());
-        let contradicted = self.listings.contradicted(&key.1.mount, &listed.page.entries);
+        let contradicted = self.listings.contradicted(&key.request.mount, &listed.page.entries);
         for ListEntry { key, status, .. } in files.clone() {
             let answer = FileAnswer {
                 path: &Path::new(mount.record.name.clone(), key.clone()),

@@ -136,7 +136,7 @@ impl Lister {
         // A change that comes between the lookup and the record would not lift the record.
         let _learning = mount.history.lock();
         let request = ListRequest { current: false, now: false, ..request.clone() };
-        let cached = self.listings.get(&(mount.history.generation.load(Ordering::SeqCst), request));
+        let cached = self.listings.get(&list_key(mount, request));
         cached.is_some_and(|it| Arc::ptr_eq(&it.page, &listed.page))
             && self.plans.record_served(mount, listed)
     }
@@ -247,19 +247,19 @@ impl Lister {
             _ => ListingRecency::Since(self.clock.timestamp()),
         };
         let request = ListRequest { current: false, now: false, ..request };
-        let key = (mount.history.generation.load(Ordering::SeqCst), request);
+        let key = list_key(mount, request);
         let cached = self.listings.get(&key);
-        if let Some(listed) =
-            cached.as_ref().filter(|listed| self.is_recent_enough(mount, (&key.1, listed), recency))
+        if let Some(listed) = &cached
+            && self.is_recent_enough(mount, (&key.request, listed), recency)
         {
             return Ok(listed.clone());
         }
         let cause = Cause::current()
             .or(cached.as_ref().filter(|_| !is_current).map(|_| Cause::Revalidation));
         let fallback = cached.filter(|listed| match need {
-            ListingNeed::Since(_) => mount.allows_stale(&key.1.prefix, self.age(listed)),
+            ListingNeed::Since(_) => mount.allows_stale(&key.request.prefix, self.age(listed)),
             ListingNeed::Fresh | ListingNeed::Current => {
-                !now && self.may_serve_stale_listing(mount, &key.1.prefix, listed)
+                !now && self.may_serve_stale_listing(mount, &key.request.prefix, listed)
             }
         });
         let fetch = self.fetch_listing_shared(mount, &key, recency, Requester::ThisNode);
@@ -272,7 +272,7 @@ impl Lister {
         };
         // Don't cache the continuation pages of a job's recursive listing: they are never requested
         // again, so each run of the job would add new ones.
-        if now && key.1.delimiter.is_none() && key.1.start != ListStart::Beginning {
+        if now && key.request.delimiter.is_none() && key.request.start != ListStart::Beginning {
             self.listings.remove(&key);
         }
         match (result, fallback) {
@@ -315,7 +315,7 @@ impl Lister {
             // The request is older than this call, so its answer counts only if it is still cached.
             let cached = self.listings.get(key);
             if let Some(listed) =
-                cached.filter(|it| self.is_recent_enough(mount, (&key.1, it), recency))
+                cached.filter(|it| self.is_recent_enough(mount, (&key.request, it), recency))
             {
                 return Ok(listed);
             }
@@ -338,8 +338,8 @@ impl Lister {
 
     /// Returns the cached page for a request, unless it has expired.
     pub(crate) fn fresh_page(&self, mount: &Mount, request: ListRequest) -> Option<CachedListing> {
-        let key = (mount.history.generation.load(Ordering::SeqCst), request);
-        self.listings.get(&key).filter(|listed| self.is_fresh(mount, (&key.1, listed)))
+        let key = list_key(mount, request);
+        self.listings.get(&key).filter(|listed| self.is_fresh(mount, (&key.request, listed)))
     }
 
     /// Returns a cached page that is no longer fresh.
@@ -348,8 +348,8 @@ impl Lister {
         mount: &Mount,
         request: ListRequest,
     ) -> Option<CachedListing> {
-        let key = (mount.history.generation.load(Ordering::SeqCst), request);
-        self.listings.get(&key).filter(|listed| !self.is_fresh(mount, (&key.1, listed)))
+        let key = list_key(mount, request);
+        self.listings.get(&key).filter(|listed| !self.is_fresh(mount, (&key.request, listed)))
     }
 
     fn age(&self, listed: &CachedListing) -> Duration {
@@ -386,21 +386,21 @@ impl Lister {
     ) -> Result<CachedListing> {
         // Another caller may have filled the cache since this caller checked it.
         if let Some(listed) = self.listings.get(&key)
-            && self.is_recent_enough(&mount, (&key.1, &listed), recency)
+            && self.is_recent_enough(&mount, (&key.request, &listed), recency)
         {
             return Ok(listed);
         }
         let started = self.clock.timestamp();
         // A page of the owner may be older than a change of which only the registrar knows.
         for recency in [recency, ListingRecency::Since(started)] {
-            let relayed = self.fetch_listing_from_owner(&mount, &key.1, recency).await;
+            let relayed = self.fetch_listing_from_owner(&mount, &key.request, recency).await;
             let Some(listed) = relayed else { break };
             let listed = self.cache_listing(&mount, &key, listed, (started, requester)).await;
             if listed.is_current || listed.sent >= started {
                 return Ok(listed);
             }
         }
-        let listed = self.fetch_listing_from_store(&mount, &key.1, &priority).await?;
+        let listed = self.fetch_listing_from_store(&mount, &key.request, &priority).await?;
         Ok(self.cache_listing(&mount, &key, listed, (started, requester)).await)
     }
 
@@ -414,8 +414,8 @@ impl Lister {
     ) -> CachedListing {
         listed.has_unlisted_markers = mount.storage.has_unlisted_markers();
         self.drop_false_prefixes(mount, &mut listed.page, started).await;
-        self.invalidator.interests.hold(&Need::page(mount, &key.1, &listed.page)).await;
-        let request = &key.1;
+        self.invalidator.interests.hold(&Need::page(mount, &key.request, &listed.page)).await;
+        let request = &key.request;
         let before = self.listings.get(key);
         let age = started.since(listed.sent);
         let rise =
@@ -486,6 +486,11 @@ impl Lister {
         });
         Ok(self.listings.listing(request, Arc::new(page), sent))
     }
+}
+
+/// Returns the cache key of `request` in the current generation of `mount`.
+pub(super) fn list_key(mount: &Mount, request: ListRequest) -> ListKey {
+    ListKey { generation: mount.history.generation.load(Ordering::SeqCst), request }
 }
 
 /// Returns whether `page` shows that there is neither a file nor a directory named `key`.

@@ -1,10 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cluster-wide listings: the owner of a prefix queries the store on behalf of all nodes.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use larder_core::{Error, Key, Result};
 use larder_protocol::{
@@ -15,7 +12,7 @@ use larder_protocol::{
     },
 };
 
-use super::lister::{Lister, ListingRecency, Requester};
+use super::lister::{Lister, ListingRecency, Requester, list_key};
 use crate::{listing_cache::CachedListing, mount::Mount, peers::peer_request};
 
 impl Lister {
@@ -70,11 +67,11 @@ impl Lister {
         request: ListRequest,
         age_max: Duration,
     ) -> Result<ListReply> {
-        let key = (mount.history.generation.load(Ordering::SeqCst), request);
+        let key = list_key(mount, request);
         let recency = ListingRecency::Within(age_max);
         let listed = self.fetch_listing_shared(mount, &key, recency, Requester::ThisNode).await?;
         // The page itself is of use only to peers, and would displace those of directories.
-        if self.router.peers(mount).is_none() || self.listing_owner(mount, &key.1).is_some() {
+        if self.router.peers(mount).is_none() || self.listing_owner(mount, &key.request).is_some() {
             self.listings.remove(&key);
         }
         Ok(self.list_reply(&listed))
@@ -91,10 +88,10 @@ impl Lister {
         if self.listing_owner(mount, &request).is_some() {
             return Err(Error::invalid("this listing is owned by another node"));
         }
-        let key = (mount.history.generation.load(Ordering::SeqCst), request);
+        let key = list_key(mount, request);
         let now = self.clock.timestamp();
         let is_expired =
-            self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, (&key.1, &it)));
+            self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, (&key.request, &it)));
         let since = if is_expired { now } else { now.before(age_max) };
         let recency = ListingRecency::Since(since);
         let listed = self.fetch_listing_shared(mount, &key, recency, Requester::Peer).await?;

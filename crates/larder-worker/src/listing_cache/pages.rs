@@ -29,8 +29,13 @@ const CACHED_ENTRIES_MAX: u64 = 200_000;
 /// remembered.
 const ENDS_MAX: usize = 4_096;
 
-/// Cache key of a page: the mount's generation and the list request.
-pub(crate) type ListKey = (u64, ListRequest);
+/// The cache key of a listing page.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ListKey {
+    /// The generation of the mount when the page was requested.
+    pub(crate) generation: u64,
+    pub(crate) request: ListRequest,
+}
 
 #[derive(Debug, Clone)]
 struct EntryCountWeighter;
@@ -112,10 +117,13 @@ impl ListingCache {
             return;
         }
         let mut by_prefix = self.by_prefix.lock();
-        let cached = by_prefix.cached.entry(index_key(&key.1.mount, &key.1.prefix)).or_default();
+        let cached =
+            by_prefix.cached.entry(index_key(&key.request.mount, &key.request.prefix)).or_default();
         if !cached.contains(&key) {
             // Nobody asks for the page of an earlier generation again.
-            let replaced = cached.iter().filter(|it| it.0 < key.0 && it.1 == key.1);
+            let replaced = cached
+                .iter()
+                .filter(|it| it.generation < key.generation && it.request == key.request);
             replaced.for_each(|it| _ = self.pages.remove(it));
             cached.push(key.clone());
             by_prefix.count += 1;
@@ -137,13 +145,17 @@ impl ListingCache {
         let cached = self.pages.peek(key);
         page.prefixes.iter().filter_map(move |prefix| {
             let cached = cached.as_ref()?;
-            let is_new = cached.lookup(&key.1, prefix) == ListingLookup::Absent;
+            let is_new = cached.lookup(&key.request, prefix) == ListingLookup::Absent;
             is_new.then_some((prefix.as_str(), cached.received))
         })
     }
 
     /// Renews the cached listings of the directories that a current, flat page shows unchanged.
-    pub(crate) fn renew_directories(&self, (generation, request): &ListKey, flat: &CachedListing) {
+    pub(crate) fn renew_directories(
+        &self,
+        ListKey { generation, request }: &ListKey,
+        flat: &CachedListing,
+    ) {
         let (Some(last), None) = (flat.page.last(), &request.delimiter) else { return };
         let first = request.prefix.as_str().max(&flat.coverage.after);
         if flat.coverage.is_start_unknown || first > last {
@@ -152,11 +164,11 @@ impl ListingCache {
         let by_prefix = self.by_prefix.lock();
         let mount = &request.mount;
         let within = by_prefix.cached.range(index_key(mount, first)..=index_key(mount, last));
-        for key in within.flat_map(|(_, keys)| keys).filter(|key| key.0 == *generation) {
+        for key in within.flat_map(|(_, keys)| keys).filter(|key| key.generation == *generation) {
             if let Some(listed) = self.pages.peek(key)
                 && listed.is_current
                 && listed.sent < flat.sent
-                && super::flat::confirms(flat, &key.1, &listed.page)
+                && super::flat::confirms(flat, &key.request, &listed.page)
             {
                 let CachedListing { sent, received, complete_at, .. } = *flat;
                 self.pages
@@ -230,9 +242,11 @@ impl ListingCache {
             else {
                 continue;
             };
-            let below = entries.iter().filter(|it| it.key.as_str().starts_with(&key.1.prefix));
-            let differs =
-                |it: &&ListEntry| listed.conflicts_with(&key.1, it.key.as_str(), Some(&it.status));
+            let below =
+                entries.iter().filter(|it| it.key.as_str().starts_with(&key.request.prefix));
+            let differs = |it: &&ListEntry| {
+                listed.conflicts_with(&key.request, it.key.as_str(), Some(&it.status))
+            };
             found.extend(below.filter(differs).map(|it| &it.key));
         }
         found
@@ -281,7 +295,7 @@ impl ListingCache {
         let by_prefix = self.by_prefix.lock();
         for prefix in by_prefix.prefixes_of(&index_key(&path.mount, path.key.as_str())) {
             for key in &by_prefix.cached[&prefix] {
-                if let Some(listed) = self.pages.peek(key).and_then(|it| update(&key.1, it)) {
+                if let Some(listed) = self.pages.peek(key).and_then(|it| update(&key.request, it)) {
                     self.pages.insert(key.clone(), listed);
                 }
             }
@@ -333,6 +347,10 @@ mod tests {
         let version = Version::new(version);
         let modified = UnixMillis(0);
         FileStatus { length: 1, version, modified, attributes: None, execute_bits: 0 }
+    }
+
+    fn first_generation(request: ListRequest) -> ListKey {
+        ListKey { generation: 0, request }
     }
 
     fn request(prefix: &str, delimiter: Option<&str>) -> ListRequest {
@@ -387,9 +405,14 @@ mod tests {
     fn a_page_replaces_that_of_an_earlier_generation() {
         let listings = ListingCache::new();
         for generation in [0, 2, 1] {
-            listings.insert((generation, request("", None)), listed(&["a"], &[], ("", None)));
+            listings.insert(
+                ListKey { generation, request: request("", None) },
+                listed(&["a"], &[], ("", None)),
+            );
         }
-        let is_cached = |generation| listings.get(&(generation, request("", None))).is_some();
+        let is_cached = |generation| {
+            listings.get(&ListKey { generation, request: request("", None) }).is_some()
+        };
         assert_eq!([0, 2].map(is_cached), [false, true]);
     }
 
@@ -397,7 +420,7 @@ mod tests {
     fn page_coverage_survives_removals() {
         let listings = ListingCache::new();
         let flat = ListRequest { max: 3, ..request("", None) };
-        let key = (0, flat.clone());
+        let key = first_generation(flat.clone());
         let change = |name: &str, now| change(&listings, name, now);
         let keep =
             || listings.insert(key.clone(), listed(&["b", "c", "d"], &[], ("", Some("next"))));
@@ -425,8 +448,8 @@ mod tests {
             let page = listed(&["f"], &[], ("", None));
             let listed =
                 CachedListing { coverage: listings.coverage(&request, &page.page), ..page };
-            listings.insert((0, request.clone()), listed);
-            listings.get(&(0, request)).map(|listed| listed.coverage.after.to_string())
+            listings.insert(first_generation(request.clone()), listed);
+            listings.get(&first_generation(request)).map(|listed| listed.coverage.after.to_string())
         };
         assert_eq!(coverage("token"), None);
         listings.coverage(&request("", None), &first);
@@ -456,7 +479,7 @@ mod tests {
     fn local_change_updates_cached_pages() {
         let listings = ListingCache::new();
         let tree = request("t/", Some("/"));
-        let key = (0, tree.clone());
+        let key = first_generation(tree.clone());
         listings.insert(key.clone(), listed(&["t/b"], &["t/d/"], ("", None)));
         let change = |name: &str, now| change(&listings, name, now);
         change("t/a", Some(status("1")));
@@ -478,7 +501,7 @@ mod tests {
     #[test]
     fn a_new_marker_adds_its_prefix_unless_it_hides_a_file() {
         let listings = ListingCache::new();
-        let key = (0, request("t/", Some("/")));
+        let key = first_generation(request("t/", Some("/")));
         listings.insert(key.clone(), listed(&["t/b"], &["t/a/", "t/e/"], ("", None)));
         let directory = "/lake/t/d/".parse().expect("a path");
         assert_eq!(listings.last_seen_empty(&directory), Some(Timestamp(3)));
@@ -494,7 +517,7 @@ mod tests {
     fn change_expires_a_page_that_lists_the_file_as_a_prefix() {
         for now in [Some(status("1")), None] {
             let listings = ListingCache::new();
-            let key = (0, request("t/", Some("/")));
+            let key = first_generation(request("t/", Some("/")));
             listings.insert(key.clone(), listed(&[], &["t/a/"], ("", None)));
             change(&listings, "t/a", now);
             assert!(listings.get(&key).is_none());
@@ -507,13 +530,16 @@ mod tests {
         let cached = [("", None), ("t/", None), ("t/", Some("/")), ("t/a", None), ("u/", None)];
         let keep = || {
             for (prefix, delimiter) in cached {
-                let key = (0, request(prefix, delimiter));
+                let key = first_generation(request(prefix, delimiter));
                 let files: Vec<&str> =
                     ["t/a", "u/b"].into_iter().filter(|file| file.starts_with(prefix)).collect();
                 listings.insert(key, listed(&files, &[], ("", None)));
             }
         };
-        let left = || cached.map(|(prefix, by)| listings.get(&(0, request(prefix, by))).is_some());
+        let left = || {
+            cached
+                .map(|(prefix, by)| listings.get(&first_generation(request(prefix, by))).is_some())
+        };
         let observe = |path: &str, fact| {
             listings.expire_contradicted(&path.parse().expect("a path"), &fact, Timestamp(4));
         };
@@ -535,7 +561,7 @@ mod tests {
     fn expired_page_still_conflicts_with_an_overlapping_request() {
         let listings = ListingCache::new();
         let path = "/lake/t/a".parse().expect("a path");
-        listings.insert((0, request("t/", None)), listed(&["t/a"], &[], ("", None)));
+        listings.insert(first_generation(request("t/", None)), listed(&["t/a"], &[], ("", None)));
         let conflicts = |version, sent| {
             listings.expire_contradicted(
                 &path,
@@ -550,7 +576,7 @@ mod tests {
     fn evicted_pages_are_pruned_from_the_index() {
         let listings = ListingCache::new();
         for number in 0..300_000 {
-            let key = (0, request(&format!("{number}/"), None));
+            let key = first_generation(request(&format!("{number}/"), None));
             listings.insert(key, listed(&[], &[], ("", None)));
         }
         assert!(listings.by_prefix.lock().count <= 2 * listings.pages.len() + 1_025);
