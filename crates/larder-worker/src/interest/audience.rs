@@ -7,7 +7,7 @@ use larder_protocol::{member::WorkerId, wire::interest::InterestReply};
 
 use super::{
     registry::TOKEN_LIFETIME,
-    state::{Interests, Members, Phase, Requests, State},
+    state::{Interests, LastQuestion, Members, Phase, Requests, State},
     topics::{Need, Touched},
 };
 use crate::mount::Mount;
@@ -60,8 +60,8 @@ impl Interests {
         let mut state = self.lock();
         for InterestReply { holders, tokens, .. } in replies {
             nodes.extend(holders);
-            let token = (requests.sent, Some(declarations));
-            state.asked.extend(tokens.into_iter().map(|topic| (topic, token)));
+            let question = LastQuestion { sent: requests.sent, token: Some(declarations) };
+            state.asked.extend(tokens.into_iter().map(|topic| (topic, question)));
         }
         nodes.sort_unstable();
         Some(Holders { nodes, declarations })
@@ -94,21 +94,21 @@ impl State {
         let now = requests.sent;
         let is_recent = |asked: Duration| now < asked + TOKEN_LIFETIME;
         if self.asked.len() > ASKED_MAX {
-            self.asked.retain(|_, (asked, _)| is_recent(*asked));
+            self.asked.retain(|_, last| is_recent(last.sent));
         }
         for topic in touched.near.union(&touched.above).copied() {
             let is_above = !touched.near.contains(&topic);
             let last = self.asked.get(&topic).copied().filter(|_| is_above);
-            if last.is_some_and(|(asked, token)| is_recent(asked) && token == Some(declarations)) {
+            if last.is_some_and(|last| is_recent(last.sent) && last.token == Some(declarations)) {
                 continue;
             }
             let request = requests.about(topic);
             request.topics.push(topic);
             request.changed = touched.changed;
             if is_above && touched.changed.is_some() {
-                let is_frequent = last.is_some_and(|(asked, _)| now < asked + 2 * TOKEN_LIFETIME);
+                let is_frequent = last.is_some_and(|last| now < last.sent + 2 * TOKEN_LIFETIME);
                 request.wants_tokens.extend(is_frequent.then_some(topic));
-                self.asked.insert(topic, (now, None));
+                self.asked.insert(topic, LastQuestion { sent: now, token: None });
             }
         }
     }

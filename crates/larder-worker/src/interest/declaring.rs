@@ -42,8 +42,10 @@ const PAUSES_MAX: usize = 20;
 struct Declarer<'a> {
     interests: &'a Interests,
     peers: &'a Arc<dyn Peers>,
-    /// The reachable nodes in order, this one included, and since when nothing has disturbed them.
-    members: (Vec<WorkerId>, Duration),
+    /// The reachable nodes in order, this one included.
+    members: Vec<WorkerId>,
+    /// Since when nothing has disturbed `members`.
+    stable_since: Duration,
     /// The peers that have the current declaration.
     told: HashSet<WorkerId>,
     /// Until when each of the others had the current one.
@@ -77,7 +79,8 @@ impl Interests {
         let mut declarer = Declarer {
             interests: &self,
             peers,
-            members: (Vec::new(), began),
+            members: Vec::new(),
+            stable_since: began,
             told: HashSet::new(),
             told_until: HashMap::new(),
             began,
@@ -107,9 +110,9 @@ impl Declarer<'_> {
         let mut members = self.peers.reachable();
         members.push(id);
         members.sort_unstable();
-        let before = std::mem::replace(&mut self.members.0, members);
-        if before != self.members.0 {
-            self.members.1 = now;
+        let before = std::mem::replace(&mut self.members, members);
+        if before != self.members {
+            self.stable_since = now;
             let known = [self.peers.others(), self.peers.absent(), vec![id]];
             let known: HashSet<_> = known.into_iter().flatten().collect();
             self.told_until.retain(|node, _| known.contains(node));
@@ -122,7 +125,7 @@ impl Declarer<'_> {
         for node in lacking.into_iter().filter(|node| self.told.remove(node)) {
             self.told_until.insert(node, now);
         }
-        let (members, stable_since) = &self.members;
+        let members = &self.members;
         let untold: Vec<_> =
             members.iter().copied().filter(|it| *it != id && !self.told.contains(it)).collect();
         let stable_min = STABLE_MIN + TICK * u32::try_from(members.len()).unwrap_or(u32::MAX);
@@ -138,9 +141,9 @@ impl Declarer<'_> {
             }
             Phase::Open => {
                 if members.len() > 1 + self.peers.broadcast_max()
-                    && now > *stable_since + stable_min
+                    && now > self.stable_since + stable_min
                 {
-                    let digest = digest(members.iter().map(|it| it.0));
+                    let digest = digest(members.iter().map(|node| node.0));
                     self.declare(Some(Members { nodes: members.clone(), digest })).await;
                 }
             }
@@ -156,7 +159,7 @@ impl Declarer<'_> {
             state.declaration.number += 1;
             state.declaration
         };
-        let nodes = self.members.0.clone();
+        let nodes = self.members.clone();
         let began = clock.since_boot();
         let is_complete = self.tell(nodes, members.as_ref()).await;
         self.told.remove(id);
@@ -169,7 +172,7 @@ impl Declarer<'_> {
             Some(_) => return,
             None => (state.phase, state.floor) = (Phase::Open, clock.since_boot() + RESOLUTION),
         }
-        self.members.1 = began;
+        self.stable_since = began;
         settled.notify_waiters();
     }
 
@@ -208,8 +211,8 @@ impl Declarer<'_> {
         let state = self.interests.lock();
         let mut holds = BTreeMap::<_, Vec<_>>::new();
         if let Some(members) = members {
-            for hold in state.leases.remaining(now) {
-                holds.entry(hold.0.registrar(&members.nodes)).or_default().push(hold);
+            for (topic, lease) in state.leases.remaining(now) {
+                holds.entry(topic.registrar(&members.nodes)).or_default().push((topic, lease));
             }
         }
         let late_by = |node| now.saturating_sub(*self.told_until.get(node).unwrap_or(&self.began));

@@ -76,11 +76,18 @@ pub(super) struct State {
     pub(super) sequence: u64,
     pub(super) leases: Leases,
     pub(super) registry: Registry,
-    /// For the directories above recent changes, when their registrar was last asked, and the
-    /// declarations under which it has given a token.
-    pub(super) asked: HashMap<Topic, (Duration, Option<u64>)>,
+    /// The last question about each directory above recent changes.
+    pub(super) asked: HashMap<Topic, LastQuestion>,
     /// The peers that have said that they lack this node's declaration.
     pub(super) lacking: Vec<WorkerId>,
+}
+
+/// The last time that a writer asked a registrar for the holders of a topic.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LastQuestion {
+    pub(super) sent: Duration,
+    /// The declarations under which the registrar has given a token, if it has given one.
+    pub(super) token: Option<u64>,
 }
 
 /// The requests of one operation, by registrar.

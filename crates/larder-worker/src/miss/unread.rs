@@ -31,9 +31,17 @@ const RANGES_MAX: usize = 16_384;
 /// The unread ranges of all contents.
 #[derive(Debug, Default)]
 pub(crate) struct UnreadBytes {
-    /// All unread bytes, and the untouched pages of each predictor.
-    ranges: RwLock<(Generations<()>, Generations<Predictor>)>,
+    ranges: RwLock<UnreadRanges>,
     scheduler: Arc<PrefetchScheduler>,
+}
+
+/// The maps that the lock of [`UnreadBytes`] guards.
+#[derive(Debug, Default)]
+struct UnreadRanges {
+    /// All unread bytes.
+    bytes: Generations<()>,
+    /// The untouched pages of each predictor.
+    pages: Generations<Predictor>,
 }
 
 /// The predictor of a fetch, and the range in which no reader has asked for its pages.
@@ -60,7 +68,7 @@ impl UnreadBytes {
         now: Duration,
     ) {
         self.scheduler.advance(now);
-        let (bytes, pages) = &mut *TimedLock::UnreadRanges.time(self.ranges.write());
+        let UnreadRanges { bytes, pages } = &mut *TimedLock::UnreadRanges.time(self.ranges.write());
         bytes.insert(content.id, range, ());
         // A page counts with its first byte, because its reader may leave before the rest arrives.
         let up = |offset: u64| offset.next_multiple_of(PAGE_SIZE).min(content.length);
@@ -75,7 +83,7 @@ impl UnreadBytes {
 
     /// Returns whether any byte of a range is unread.
     pub(crate) fn overlaps(&self, content: ContentId, range: ByteRange) -> bool {
-        let (bytes, _) = &*self.ranges.read();
+        let UnreadRanges { bytes, .. } = &*self.ranges.read();
         bytes.overlaps(content, range)
     }
 
@@ -86,8 +94,9 @@ impl UnreadBytes {
 
     /// Returns the predictor that has fetched unread pages of a range, if any.
     pub(crate) fn predictor(&self, content: ContentId, range: ByteRange) -> Option<Predictor> {
-        let (_, pages) = &*self.ranges.read();
-        pages.0.iter().find_map(|ranges| Some(last_in(ranges, content, range)?.1))
+        let UnreadRanges { pages, .. } = &*self.ranges.read();
+        let (_, predictor) = pages.0.iter().find_map(|ranges| last_in(ranges, content, range))?;
+        Some(predictor)
     }
 
     /// Marks a range as read and returns its previously unread subranges, in no particular order.
@@ -96,7 +105,7 @@ impl UnreadBytes {
             return Vec::new();
         }
         self.credit_predictors(content, range);
-        let (bytes, _) = &mut *TimedLock::UnreadRanges.time(self.ranges.write());
+        let UnreadRanges { bytes, .. } = &mut *TimedLock::UnreadRanges.time(self.ranges.write());
         bytes.remove(content, range).into_iter().map(|(range, ())| range).collect()
     }
 
@@ -108,8 +117,9 @@ impl UnreadBytes {
     /// Counts the prefetched pages that `range` touches as read, without claiming any bytes.
     fn credit_predictors(&self, content: ContentId, range: ByteRange) {
         let touched = page::align(range, u64::MAX);
-        if self.ranges.read().1.overlaps(content, touched) {
-            let (_, pages) = &mut *TimedLock::UnreadRanges.time(self.ranges.write());
+        if self.ranges.read().pages.overlaps(content, touched) {
+            let UnreadRanges { pages, .. } =
+                &mut *TimedLock::UnreadRanges.time(self.ranges.write());
             for (read, predictor) in pages.remove(content, touched) {
                 self.scheduler.record_read(predictor, read.length());
             }
@@ -135,7 +145,7 @@ impl<T: Copy + PartialEq> Generations<T> {
         self.remove(content, range);
         // A body's chunks arrive in order, so merge them into one range.
         match self.0[0].range_mut((content, 0)..(content, range.start)).next_back() {
-            Some((_, before)) if *before == (range.start, value) => before.0 = range.end,
+            Some((_, (end, known))) if *end == range.start && *known == value => *end = range.end,
             _ => drop(self.0[0].insert((content, range.start), (range.end, value))),
         }
     }

@@ -83,8 +83,16 @@ fn saturating_u64(bytes: f64) -> u64 {
 /// Measures the throughput of a body while its reader keeps up.
 #[derive(Debug, Default)]
 pub(crate) struct ThroughputMeter {
-    /// Start time and byte count of the current sample.
-    sample: Option<(Duration, u64)>,
+    sample: Option<Sample>,
+}
+
+/// A throughput sample that is being collected.
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    /// When the sample began.
+    since: Duration,
+    /// The bytes received so far.
+    bytes: u64,
 }
 
 impl ThroughputMeter {
@@ -96,17 +104,17 @@ impl ThroughputMeter {
     /// Records `bytes` received at `now`, and updates `cost` when a sample is complete.
     pub(crate) fn record(&mut self, bytes: u64, now: Duration, cost: &StoreCost) {
         // Skip the first chunk: its transfer began before the sample did.
-        let Some((since, before)) = self.sample else {
-            self.sample = Some((now, 0));
+        let Some(Sample { since, bytes: before }) = self.sample else {
+            self.sample = Some(Sample { since: now, bytes: 0 });
             return;
         };
         let total = before + bytes;
         if total < SAMPLE_BYTES_MIN {
-            self.sample = Some((since, total));
+            self.sample = Some(Sample { since, bytes: total });
             return;
         }
         cost.record_throughput(total, now.saturating_sub(since));
-        self.sample = Some((now, 0));
+        self.sample = Some(Sample { since: now, bytes: 0 });
     }
 }
 

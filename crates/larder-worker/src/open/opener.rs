@@ -29,11 +29,8 @@ const OPEN_ATTEMPTS_MAX: u32 = 3;
 /// Resolves a path to its current version, according to the mount's freshness setting.
 #[derive(Debug)]
 pub(crate) struct Opener {
-    /// In-flight opens, keyed by file and by the peer they are delegated to, if any. The peer is
-    /// part of the key to avoid a deadlock: an open received from a peer must never join an open
-    /// that is itself waiting for a peer. The last part is the mount's generation, so that no open
-    /// joins one from before a purge.
-    open_flights: SingleFlight<(Path, Option<WorkerId>, u64), ResolvedFile>,
+    /// The opens in flight.
+    open_flights: SingleFlight<OpenKey, ResolvedFile>,
     pub(super) pages: Arc<PageStore>,
     pub(super) clock: Clock,
     pub(super) metadata: Arc<MetadataCache>,
@@ -42,6 +39,17 @@ pub(crate) struct Opener {
     pub(super) inheritance: Arc<PageInheritance>,
     pub(super) invalidator: Arc<Invalidator>,
     pub(super) fetcher: Arc<Fetcher>,
+}
+
+/// What two opens must have in common to share a request.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct OpenKey {
+    path: Path,
+    /// The peer that the open is delegated to, if any. It is part of the key to avoid a deadlock:
+    /// an open received from a peer must never join an open that is itself waiting for a peer.
+    owner: Option<WorkerId>,
+    /// The mount's generation, so that no open joins one from before a purge.
+    generation: u64,
 }
 
 impl Opener {
@@ -85,7 +93,8 @@ impl Opener {
         for attempt in 0..OPEN_ATTEMPTS_MAX {
             let this = Arc::clone(self);
             let file = file();
-            let key = (path.clone(), owner, mount.history.generation.load(Ordering::SeqCst));
+            let generation = mount.history.generation.load(Ordering::SeqCst);
+            let key = OpenKey { path: path.clone(), owner, generation };
             let mut is_own = false;
             let work = |priority| {
                 is_own = true;
@@ -115,7 +124,8 @@ impl Opener {
 
     /// Waits for a request for the file that is in flight, because its response may bring the data.
     pub(crate) async fn wait_for_open(self: &Arc<Self>, mount: &Arc<Mount>, path: &Path) {
-        let key = (path.clone(), None, mount.history.generation.load(Ordering::SeqCst));
+        let generation = mount.history.generation.load(Ordering::SeqCst);
+        let key = OpenKey { path: path.clone(), owner: None, generation };
         if self.open_flights.contains(&key) {
             let intent =
                 OpenIntent { attributes: Some(MissingAttributes::All), ..OpenIntent::STAT };

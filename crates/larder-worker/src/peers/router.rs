@@ -33,17 +33,26 @@ pub(crate) struct PeerRouter {
     peers: OnceLock<Arc<dyn Peers>>,
     pub(crate) id: WorkerId,
     pub(super) clock: Clock,
-    /// The steady time at which the monotonic clock began, and since when that has been so.
-    clock_origin: Mutex<(UnixMillis, Timestamp)>,
+    clock_origin: Mutex<ClockOrigin>,
     pub(crate) batcher: Arc<CallBatcher>,
     pub(crate) relays: RelayTracker,
+}
+
+/// Relates the monotonic clock to the steady one, in order to detect steps.
+#[derive(Debug)]
+struct ClockOrigin {
+    /// The steady time at which the monotonic clock began.
+    time: UnixMillis,
+    /// When a step of the clock last changed `time`.
+    valid_since: Timestamp,
 }
 
 impl PeerRouter {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
         let clock = resources.clock.clone();
         let batcher = CallBatcher::new(resources.clock.clone());
-        let clock_origin = Mutex::new((origin_of(&clock), Timestamp(0)));
+        let clock_origin =
+            Mutex::new(ClockOrigin { time: origin_of(&clock), valid_since: Timestamp(0) });
         Arc::new(Self {
             peers: OnceLock::new(),
             id: resources.id,
@@ -59,10 +68,10 @@ impl PeerRouter {
     pub(crate) fn last_clock_step(&self) -> Timestamp {
         let mut known = self.clock_origin.lock();
         let origin = origin_of(&self.clock);
-        if origin.since(known.0) > CLOCK_JITTER_MAX {
-            *known = (origin, self.clock.timestamp());
+        if origin.since(known.time) > CLOCK_JITTER_MAX {
+            *known = ClockOrigin { time: origin, valid_since: self.clock.timestamp() };
         }
-        known.1
+        known.valid_since
     }
 
     /// Returns the peers if this node is in a cluster and the mount is shared.

@@ -46,8 +46,7 @@ impl FetchSource {
 /// The current source of a fetch and its failover state.
 #[derive(Debug)]
 pub(crate) struct SourceSelector {
-    /// The current source and the number of failovers so far.
-    source: Mutex<(FetchSource, u32)>,
+    selection: Mutex<Selection>,
     failed_relays: Mutex<Vec<WorkerId>>,
     /// A peer has returned corrupt data.
     saw_corruption: AtomicBool,
@@ -55,11 +54,18 @@ pub(crate) struct SourceSelector {
     pub(crate) missing_at_owner: OnceLock<u64>,
 }
 
+/// The source that a fetch is using.
+#[derive(Debug)]
+struct Selection {
+    source: FetchSource,
+    /// How often the fetch has switched its source so far.
+    failovers: u32,
+}
+
 impl SourceSelector {
     pub(crate) fn new(source: FetchSource) -> Self {
-        let source = Mutex::new((source, 0));
         Self {
-            source,
+            selection: Mutex::new(Selection { source, failovers: 0 }),
             failed_relays: Mutex::default(),
             saw_corruption: AtomicBool::new(false),
             missing_at_owner: OnceLock::new(),
@@ -67,14 +73,15 @@ impl SourceSelector {
     }
 
     pub(crate) fn source(&self) -> FetchSource {
-        self.source.lock().0
+        self.selection.lock().source
     }
 
     /// Switches to `next`, or to the store after too many failovers.
     pub(crate) fn fail_over(&self, next: FetchSource) {
-        let mut source = self.source.lock();
-        let failovers = source.1 + 1;
-        *source = (if failovers > FAILOVERS_MAX { FetchSource::Store } else { next }, failovers);
+        let mut selection = self.selection.lock();
+        selection.failovers += 1;
+        selection.source =
+            if selection.failovers > FAILOVERS_MAX { FetchSource::Store } else { next };
     }
 
     /// Returns the terms on which the fetch accepts a relay, unless too many have failed it.

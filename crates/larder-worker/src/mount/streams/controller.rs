@@ -27,8 +27,14 @@ struct State {
     arriving: usize,
     levels: Levels,
     large_file_until: Duration,
-    /// The result of [`Levels::width`], with its time.
-    width: Option<(usize, Duration)>,
+    width: Option<CachedWidth>,
+}
+
+/// A result of [`Levels::width`].
+#[derive(Debug)]
+struct CachedWidth {
+    streams: usize,
+    computed_at: Duration,
 }
 
 /// What a body is doing.
@@ -96,9 +102,11 @@ impl StreamController {
 
 impl State {
     fn width(&mut self, now: Duration) -> usize {
-        self.width.take_if(|(_, at)| now > *at + WIDTH_AGE_MAX);
-        self.width
-            .get_or_insert_with(|| (self.levels.width(now < self.large_file_until, now), now))
-            .0
+        self.width.take_if(|width| now > width.computed_at + WIDTH_AGE_MAX);
+        let compute = || CachedWidth {
+            streams: self.levels.width(now < self.large_file_until, now),
+            computed_at: now,
+        };
+        self.width.get_or_insert_with(compute).streams
     }
 }
