@@ -47,8 +47,10 @@ struct Survey {
 #[derive(Debug, Default)]
 struct Pass {
     positions: Positions,
-    /// The directory of the last loaded file, and how many were loaded in it.
-    neighbours: (Box<str>, u32),
+    /// The directory of the last loaded file.
+    directory: Box<str>,
+    /// How many files were loaded in `directory`.
+    loaded_in_directory: u32,
     has_left_out: bool,
 }
 
@@ -224,7 +226,8 @@ impl TreeRun {
         let Path { mount, key } = &self.root.path;
         let found =
             self.shared.meta.statuses(mount, key.as_str(), after.as_ref(), BATCH_FILES).ok()?;
-        *after = Some(found.last()?.0.clone());
+        let (last, _) = found.last()?;
+        *after = Some(last.clone());
         let files =
             found.iter().filter(|(_, known)| !known.is_expired()).filter_map(|(key, known)| {
                 Some((self.path_of(key), self.mount.content(key, known.state.status()?)))
@@ -267,11 +270,13 @@ impl Pass {
     /// Counts a file that is loaded, and returns its directory once that has enough of them.
     fn directory_to_list(&mut self, file: &Path) -> Option<Path> {
         let directory = directories(file.key.as_str()).next()?;
-        if *self.neighbours.0 != *directory {
-            self.neighbours = (directory.into(), 0);
+        if *self.directory != *directory {
+            self.directory = directory.into();
+            self.loaded_in_directory = 0;
         }
-        self.neighbours.1 += 1;
-        let key = Key::new(directory).ok().filter(|_| self.neighbours.1 == LISTED_FILES_MIN)?;
+        self.loaded_in_directory += 1;
+        let key =
+            Key::new(directory).ok().filter(|_| self.loaded_in_directory == LISTED_FILES_MIN)?;
         Some(Path::new(file.mount.clone(), key))
     }
 }

@@ -127,7 +127,15 @@ pub(super) enum Phase {
 
 /// How many files of each directory a pass over a tree has seen, down to the current file.
 #[derive(Debug, Default)]
-pub(super) struct Positions(Vec<(Box<str>, u64)>);
+pub(super) struct Positions(Vec<Position>);
+
+/// How far a pass has come in one directory.
+#[derive(Debug)]
+struct Position {
+    directory: Box<str>,
+    /// The files that the pass has seen below the directory.
+    files: u64,
+}
 
 impl Trees {
     /// Counts a first read of `file`, and returns the trees whose run must start now.
@@ -388,11 +396,14 @@ impl Positions {
         let mut nested: Vec<_> =
             directories(file.as_str()).take_while(|it| it.len() > root.as_str().len()).collect();
         nested.reverse();
-        let same = self.0.iter().zip(&nested).take_while(|(known, it)| *known.0 == ***it).count();
+        let same =
+            self.0.iter().zip(&nested).take_while(|(known, it)| *known.directory == ***it).count();
         self.0.truncate(same);
-        self.0.extend(nested[same..].iter().map(|it| (Box::from(*it), 0)));
-        self.0.iter_mut().for_each(|it| it.1 += 1);
-        let counts = self.0.iter().map(|(_, files)| *files);
+        self.0.extend(
+            nested[same..].iter().map(|it| Position { directory: Box::from(*it), files: 0 }),
+        );
+        self.0.iter_mut().for_each(|position| position.files += 1);
+        let counts = self.0.iter().map(|position| position.files);
         nested.into_iter().zip(counts)
     }
 }

@@ -71,8 +71,14 @@ pub(super) struct Loads {
     from_store: usize,
     /// The first loaded files, which the cache is likely to evict first.
     watched: VecDeque<FileContent>,
-    /// How many files the store has refused in each of these directories.
-    refusals: Vec<(Box<str>, u32)>,
+    /// The directories in which the store has refused files.
+    refusals: Vec<Refusals>,
+}
+
+/// How many files the store has refused in one directory.
+struct Refusals {
+    directory: Box<str>,
+    count: u32,
 }
 
 /// How the load of a file has ended.
@@ -215,8 +221,9 @@ impl TreeRun {
                     loaded_part(content.length),
                 ))
             }));
+            let (loaded, _listed) = tokio::join!(load, list);
             // The reader of a file or directory gets its error.
-            let outcome = match tokio::join!(load, list).0 {
+            let outcome = match loaded {
                 Some(Err(error))
                     if !error.is_transient() && error.kind() != ErrorKind::Internal =>
                 {
@@ -271,9 +278,9 @@ impl Loads {
             Outcome::Lost => self.losses += 1,
             Outcome::Refused => {
                 let directory = directories(file.path.key.as_str()).next().unwrap_or_default();
-                match self.refusals.iter_mut().find(|it| *it.0 == *directory) {
-                    Some((_, count)) => *count += 1,
-                    None => self.refusals.push((directory.into(), 1)),
+                match self.refusals.iter_mut().find(|it| *it.directory == *directory) {
+                    Some(refusals) => refusals.count += 1,
+                    None => self.refusals.push(Refusals { directory: directory.into(), count: 1 }),
                 }
             }
         }
@@ -281,6 +288,6 @@ impl Loads {
 
     fn is_refused(&self, key: &Key) -> bool {
         let directory = directories(key.as_str()).next().unwrap_or_default();
-        self.refusals.iter().any(|(it, count)| **it == *directory && *count >= REFUSALS_MAX)
+        self.refusals.iter().any(|it| *it.directory == *directory && it.count >= REFUSALS_MAX)
     }
 }

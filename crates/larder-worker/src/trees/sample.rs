@@ -18,9 +18,16 @@ const EXTENSION_LENGTH_MAX: usize = 12;
 const LENGTH_FACTOR: u64 = 8;
 const SHORT_LENGTH: u64 = 1 << 20;
 
-/// The latest files, the oldest first, with their lengths.
+/// The latest files, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Sample(VecDeque<(Key, u64)>);
+pub(super) struct Sample(VecDeque<SampledFile>);
+
+/// A file that the reader has read.
+#[derive(Debug)]
+struct SampledFile {
+    key: Key,
+    length: u64,
+}
 
 /// What the files that a reader has chosen have in common.
 #[derive(Debug, Clone)]
@@ -34,12 +41,12 @@ impl Sample {
         if self.0.len() >= if has_run { FILES_MAX } else { FILES_MIN } {
             self.0.pop_front();
         }
-        self.0.push_back((key, length));
+        self.0.push_back(SampledFile { key, length });
     }
 
     /// Returns up to `count` files, the latest first.
     pub(super) fn latest(&self, count: usize) -> impl Iterator<Item = &Key> {
-        self.0.iter().rev().take(count).map(|it| &it.0)
+        self.0.iter().rev().take(count).map(|file| &file.key)
     }
 
     /// Returns whether the reader moves through the keys in ascending order.
@@ -61,15 +68,15 @@ impl Sample {
 
     /// Estimates the size of the tree from the number of its `files` that sort up to `key`.
     pub(super) fn extrapolate(&self, files: u64, key: &str) -> u64 {
-        let before = self.0.iter().filter(|it| it.0.as_str() <= key).count() as u64;
+        let before = self.0.iter().filter(|file| file.key.as_str() <= key).count() as u64;
         files * (self.0.len() as u64 + 1) / (before + 1)
     }
 
     pub(super) fn kinds(&self) -> FileKinds {
-        let mut extensions: Vec<_> = self.0.iter().map(|it| extension_of(&it.0)).collect();
+        let mut extensions: Vec<_> = self.0.iter().map(|file| extension_of(&file.key)).collect();
         extensions.sort_unstable();
         extensions.dedup();
-        let longest = self.0.iter().map(|it| it.1).max().unwrap_or(0);
+        let longest = self.0.iter().map(|file| file.length).max().unwrap_or(0);
         FileKinds {
             extensions: extensions.into_iter().map(Box::from).collect(),
             length_max: longest.saturating_mul(LENGTH_FACTOR).max(SHORT_LENGTH),
@@ -88,7 +95,7 @@ impl FileKinds {
 /// Returns the extension of a file. A number or a hash after the last dot is none.
 fn extension_of(key: &Key) -> &str {
     let name = key.as_str().rsplit('/').next().unwrap_or_default();
-    let extension = name.rsplit_once('.').map_or("", |it| it.1);
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
     let is_word = extension.len() <= EXTENSION_LENGTH_MAX
         && extension.bytes().filter(u8::is_ascii_digit).count() <= 1;
     if is_word { extension } else { "" }

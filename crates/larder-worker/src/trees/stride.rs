@@ -154,7 +154,7 @@ impl TreeRun {
         let ranks: Vec<_> = passed
             .enumerate()
             .filter(|(_, it)| recent.binary_search(&it.key).is_ok())
-            .map(|it| it.0)
+            .map(|(rank, _)| rank)
             .collect();
         let Some((first, stride, last)) = stride_of(&ranks) else { return Vec::new() };
         // A sample in key order has a stride of 1 too, but leaves out most files.

@@ -12,7 +12,7 @@ const CHANGES_MAX: usize = 100_000;
 /// What the peers must be told. The root of a mount stands for all of its files.
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
-    changes: VecDeque<(Timestamp, Path)>,
+    changes: VecDeque<LoggedChange>,
     /// The time of the newest entry that was evicted. The log is complete after it.
     dropped: Timestamp,
     changed_mounts: BTreeSet<MountName>,
@@ -20,27 +20,43 @@ pub(super) struct ChangeLog {
     missed: HashMap<WorkerId, Option<Timestamp>>,
 }
 
+/// A file that was changed through this node.
+#[derive(Debug)]
+struct LoggedChange {
+    time: Timestamp,
+    path: Path,
+}
+
 /// The changes that are being delivered to one peer.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// For each mount, a time at or before its first change, and its files. They are not empty.
-    mounts: BTreeMap<MountName, (Timestamp, BTreeSet<Key>)>,
+    mounts: BTreeMap<MountName, MountBacklog>,
+}
+
+/// The changes of one mount that are being delivered.
+#[derive(Debug)]
+struct MountBacklog {
+    /// A time at or before the first change.
+    since: Timestamp,
+    /// The changed files. Never empty.
+    keys: BTreeSet<Key>,
 }
 
 impl ChangeLog {
     pub(super) fn append(&mut self, mount: &MountName, keys: &[Key], now: Timestamp) {
         self.changed_mounts.insert(mount.clone());
-        self.changes.extend(keys.iter().map(|key| (now, Path::new(mount.clone(), key.clone()))));
+        let paths = keys.iter().map(|key| Path::new(mount.clone(), key.clone()));
+        self.changes.extend(paths.map(|path| LoggedChange { time: now, path }));
         let excess = self.changes.len().saturating_sub(CHANGES_MAX);
-        self.dropped = self.changes.drain(..excess).next_back().map_or(self.dropped, |it| it.0);
+        self.dropped = self.changes.drain(..excess).next_back().map_or(self.dropped, |it| it.time);
     }
 
     /// Returns the files that were changed at or after `time`, or their mounts if those are more
     /// than `max` or not all remembered.
     pub(super) fn since(&self, time: Timestamp, max: usize) -> BTreeSet<Path> {
-        let recent = self.changes.range(self.changes.partition_point(|it| it.0 < time)..);
+        let recent = self.changes.range(self.changes.partition_point(|it| it.time < time)..);
         if time > self.dropped && recent.len() <= max {
-            return recent.map(|(_, path)| path.clone()).collect();
+            return recent.map(|change| change.path.clone()).collect();
         }
         self.changed_mounts.iter().map(root).collect()
     }
@@ -68,7 +84,8 @@ impl ChangeLog {
         let Some(time) = self.missed.get_mut(&peer).and_then(Option::take) else { return };
         for Path { mount, key } in self.since(time, usize::MAX) {
             let everything = root(&mount).key;
-            let (since, keys) = backlog.mounts.entry(mount).or_insert((time, BTreeSet::new()));
+            let empty = MountBacklog { since: time, keys: BTreeSet::new() };
+            let MountBacklog { since, keys } = backlog.mounts.entry(mount).or_insert(empty);
             *since = time.min(*since);
             keys.insert(key);
             if keys.len() > CHANGES_MAX || keys.contains(&everything) {
@@ -89,11 +106,11 @@ impl Backlog {
 
     /// Returns up to `max` files of a mount, unless it has none.
     pub(super) fn first(&self, mount: &MountName, max: usize) -> Option<Vec<Key>> {
-        self.mounts.get(mount).map(|(_, keys)| keys.iter().take(max).cloned().collect())
+        self.mounts.get(mount).map(|backlog| backlog.keys.iter().take(max).cloned().collect())
     }
 
     pub(super) fn remove(&mut self, mount: &MountName, delivered: &[Key]) {
-        let Some((_, keys)) = self.mounts.get_mut(mount) else { return };
+        let Some(MountBacklog { keys, .. }) = self.mounts.get_mut(mount) else { return };
         delivered.iter().for_each(|key| _ = keys.remove(key));
         if keys.is_empty() {
             self.mounts.remove(mount);
@@ -102,7 +119,7 @@ impl Backlog {
 
     /// Returns a time at or before the first change that is left, if any is.
     pub(super) fn since(&self) -> Option<Timestamp> {
-        self.mounts.values().map(|(since, _)| *since).min()
+        self.mounts.values().map(|backlog| backlog.since).min()
     }
 }
 

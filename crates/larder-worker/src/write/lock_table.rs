@@ -18,11 +18,26 @@ pub(super) enum ChangeKind {
 /// The locks and the changes of one node.
 #[derive(Debug, Default)]
 pub(super) struct LockTable {
-    /// Each lock with its expiry.
-    locks: Vec<(MoveLock, Duration)>,
-    /// The files that each change in progress applies to.
-    changes: HashMap<u64, (ChangeKind, Vec<String>)>,
+    locks: Vec<HeldLock>,
+    /// The changes in progress, by number.
+    changes: HashMap<u64, RunningChange>,
     last_change: u64,
+}
+
+/// A lock in the table.
+#[derive(Debug)]
+struct HeldLock {
+    lock: MoveLock,
+    /// When the lock ends, unless it is renewed.
+    expiry: Duration,
+}
+
+/// A change that has begun and not yet ended.
+#[derive(Debug)]
+struct RunningChange {
+    kind: ChangeKind,
+    /// The files that the change applies to.
+    files: Vec<String>,
 }
 
 impl LockTable {
@@ -33,16 +48,16 @@ impl LockTable {
         (now, expiry): (Duration, Duration),
         is_superseded: impl Fn(&MoveLock) -> bool,
     ) -> LockReply {
-        self.locks.retain(|(_, expiry)| *expiry > now);
-        if let Some((_, held_until)) = self.locks.iter_mut().find(|(other, _)| other == lock) {
-            *held_until = expiry;
-        } else if self.locks.iter().any(|(held, _)| excludes(held, lock) && !is_superseded(held)) {
+        self.locks.retain(|held| held.expiry > now);
+        if let Some(held) = self.locks.iter_mut().find(|held| held.lock == *lock) {
+            held.expiry = expiry;
+        } else if self.locks.iter().any(|it| excludes(&it.lock, lock) && !is_superseded(&it.lock)) {
             return LockReply::Refused;
         } else {
-            self.locks.push((lock.clone(), expiry));
+            self.locks.push(HeldLock { lock: lock.clone(), expiry });
         }
-        let mut changing = self.changes.values().flat_map(|(_, files)| files);
-        let is_written = self.changes.values().any(|(kind, files)| holds_back(lock, *kind, files));
+        let mut changing = self.changes.values().flat_map(|change| &change.files);
+        let is_written = self.changes.values().any(|it| holds_back(lock, it.kind, &it.files));
         match is_written || changing.any(|file| covers(lock, file)) {
             true => LockReply::Draining,
             false => LockReply::Granted,
@@ -50,11 +65,11 @@ impl LockTable {
     }
 
     pub(super) fn holds(&self, lock: &MoveLock, now: Duration) -> bool {
-        self.locks.iter().any(|(other, expiry)| other.id == lock.id && *expiry > now)
+        self.locks.iter().any(|held| held.lock.id == lock.id && held.expiry > now)
     }
 
     pub(super) fn unlock(&mut self, lock: &MoveLock) {
-        self.locks.retain(|(other, _)| other != lock);
+        self.locks.retain(|held| held.lock != *lock);
     }
 
     /// Registers a change of `files` and returns its number, unless it has to wait.
@@ -64,20 +79,20 @@ impl LockTable {
         files: &[String],
         now: Duration,
     ) -> Option<u64> {
-        self.locks.retain(|(_, expiry)| *expiry > now);
+        self.locks.retain(|held| held.expiry > now);
         if files.iter().any(|file| self.must_wait(file))
-            || self.locks.iter().any(|(lock, _)| holds_back(lock, kind, files))
+            || self.locks.iter().any(|held| holds_back(&held.lock, kind, files))
         {
             return None;
         }
         self.last_change += 1;
-        self.changes.insert(self.last_change, (kind, files.to_vec()));
+        self.changes.insert(self.last_change, RunningChange { kind, files: files.to_vec() });
         Some(self.last_change)
     }
 
     /// Returns whether a directory above `file` is being renamed.
     pub(super) fn must_wait(&self, file: &str) -> bool {
-        self.locks.iter().any(|(lock, _)| covers(lock, file))
+        self.locks.iter().any(|held| covers(&held.lock, file))
     }
 
     pub(super) fn end_change(&mut self, number: u64) {

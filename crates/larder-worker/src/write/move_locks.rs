@@ -69,7 +69,11 @@ pub(crate) struct MoveLocks {
 
 /// A change in progress, which a directory rename waits for.
 #[derive(Debug)]
-pub(super) struct ChangeGuard(Arc<MoveLocks>, u64);
+pub(super) struct ChangeGuard {
+    locks: Arc<MoveLocks>,
+    /// The number of the change in the lock table.
+    number: u64,
+}
 
 /// One attempt to take a lock. Dropping it releases the lock on all nodes.
 #[derive(Debug)]
@@ -110,7 +114,7 @@ impl MoveLocks {
             let unlocked = self.unlocked.notified();
             if let Some(number) = self.table.lock().begin_change(kind, &files, self.clock.elapsed())
             {
-                return Ok(Some(ChangeGuard(Arc::clone(self), number)));
+                return Ok(Some(ChangeGuard { locks: Arc::clone(self), number }));
             }
             self.clock.timeout(PAUSE_MAX, waiting(Wait::Peer, unlocked)).await;
         }
@@ -269,7 +273,7 @@ impl MoveLocks {
 
 impl Drop for ChangeGuard {
     fn drop(&mut self) {
-        self.0.table.lock().end_change(self.1);
+        self.locks.table.lock().end_change(self.number);
     }
 }
 

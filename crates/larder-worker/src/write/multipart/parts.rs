@@ -48,12 +48,19 @@ struct UploadState {
     layout: PartLayout,
     /// Every attempt, oldest first.
     attempts: Vec<Arc<BodyCacher>>,
-    /// The length and the pieces of each part that the store has accepted, by number and ETag.
-    accepted: HashMap<(u32, String), (u64, Vec<Piece>)>,
+    /// Each part that the store has accepted, by number and ETag.
+    accepted: HashMap<(u32, String), AcceptedPart>,
     /// Which attempt the store holds, by part number.
     stored: HashMap<u32, StoredAttempt>,
     /// The upload is being committed, or has too many attempts. No more are recorded.
     is_closed: bool,
+}
+
+/// A part that the store has accepted.
+struct AcceptedPart {
+    length: u64,
+    /// The cached pieces, with offsets from the start of the part.
+    pieces: Vec<Piece>,
 }
 
 /// What is known about the attempt that the store holds for a part number.
@@ -161,7 +168,7 @@ impl CachedUpload {
             if let Some(stored @ StoredAttempt::Pending) = state.stored.get_mut(&number) {
                 *stored = StoredAttempt::Accepted(etag.clone());
             }
-            state.accepted.insert((number, etag), (length, pieces));
+            state.accepted.insert((number, etag), AcceptedPart { length, pieces });
         }
     }
 
@@ -191,7 +198,7 @@ impl CachedUpload {
             return None;
         }
         // Stores differ in what they make of a part that is listed twice or out of order.
-        if !manifest.is_sorted_by(|one, next| one.0 < next.0) {
+        if !manifest.is_sorted_by(|(number, _), (next, _)| number < next) {
             return None;
         }
         let mut pieces = Vec::new();
@@ -202,7 +209,7 @@ impl CachedUpload {
                 StoredAttempt::Pending | StoredAttempt::Unknown => is_confirmed,
             };
             let part = state.accepted.get(&(*number, unquoted(etag).to_owned()));
-            let (length, part) = part.filter(|_| is_stored)?;
+            let AcceptedPart { length, pieces: part } = part.filter(|_| is_stored)?;
             pieces.extend(part.iter().map(|piece| Piece { offset: end + piece.offset, ..*piece }));
             end = end.checked_add(*length)?;
         }
