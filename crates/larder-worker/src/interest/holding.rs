@@ -81,7 +81,9 @@ impl Interests {
             let topics =
                 above.iter().map(|it| (it, Topic::new(name, TopicKind::Subdirectories, it)));
             let held = topics.filter(|(_, topic)| state.leases.last_used(*topic, now).is_some());
-            held.filter(|(it, _)| !self.listings.has_pages(name, it)).map(|it| it.1).collect()
+            held.filter(|(it, _)| !self.listings.has_pages(name, it))
+                .map(|(_, topic)| topic)
+                .collect()
         });
     }
 
@@ -135,7 +137,9 @@ impl State {
                 planned.insert(self.leases.plan(*need));
             }
         }
-        planned.into_iter().for_each(|hold| requests.about(hold.0).holds.push(hold));
+        for (topic, lease) in planned {
+            requests.about(topic).holds.push((topic, lease));
+        }
         Some(requests)
     }
 }

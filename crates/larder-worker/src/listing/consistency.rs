@@ -179,7 +179,7 @@ impl PlanGuard {
     async fn announce(&self, mount: &Mount, announcement: Announcement) -> bool {
         let Some(peers) = self.router.peers(mount) else { return false };
         let interests = &self.invalidator.interests;
-        let touched = || Touched::by_question(mount, announcement.files.iter().map(|it| &it.0));
+        let touched = || Touched::by_question(mount, announcement.files.iter().map(|(key, _)| key));
         let nodes =
             interests.select(&interests.audience(mount, &[], touched).await, peers.reachable());
         let ask =

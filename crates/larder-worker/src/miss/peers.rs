@@ -218,10 +218,9 @@ impl Fetcher {
         let path = &file.path;
         let source = fetch.selector.source();
         tracing::debug!(%path, ?source, %error, "peer read failed; trying the next source");
-        let next = match (
-            fetch.selector.source(),
-            self.select_source(file, position, fetch.content.length).0,
-        ) {
+        let current = fetch.selector.source();
+        let (selected, _) = self.select_source(file, position, fetch.content.length);
+        let next = match (current, selected) {
             (FetchSource::Peer(failed), FetchSource::Peer(next)) if failed != next => {
                 FetchSource::Peer(next)
             }

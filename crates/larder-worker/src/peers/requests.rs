@@ -121,11 +121,12 @@ impl PeerRouter {
             key: path.key.clone(),
             version: status.version.clone(),
             length: status.length,
-            range: piece.map(|it| it.1),
+            range: piece.map(|(_, range)| range),
         };
         let request = peer_request(mount, request);
         let file = mount.file_id(&path.key);
-        let nodes = piece.map_or_else(|| peers.others(), |it| peers.holders(it.0.slot(file)));
+        let nodes =
+            piece.map_or_else(|| peers.others(), |(piece, _)| peers.holders(piece.slot(file)));
         let others = nodes.into_iter().map(|node| {
             let request = request.clone();
             async move { (node, peers.send_request(node, request).await) }

@@ -48,7 +48,9 @@ impl Explainer {
         let status = match known {
             Some(MetadataEntry { state: PathState::Present(status), .. }) => Some(status),
             Some(_) => None,
-            None => self.router.status_cached_by_owner(&mount, path).await.map(|it| it.0),
+            None => {
+                self.router.status_cached_by_owner(&mount, path).await.map(|(status, _)| status)
+            }
         };
         let mut explanation = Explanation {
             path: path.clone(),

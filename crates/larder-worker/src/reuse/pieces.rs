@@ -73,7 +73,7 @@ pub(crate) fn read_cached(
             chunks.push((Arc::clone(&extent), chunk));
         }
     }
-    let end = chunks.last()?.1.end;
+    let end = chunks.last().map(|(_, chunk)| chunk.end)?;
     let bytes = stream::iter(chunks).map(|(extent, chunk)| async move {
         unblock(move || read_verified(&extent, chunk)).await?
     });

@@ -192,7 +192,8 @@ impl Planner {
         let weight = |it: &Directory| {
             (it.ranges.len(), it.window.strays - it.window.busiest.min(it.window.strays))
         };
-        self.directories.iter().max_by_key(|(prefix, it)| (weight(it), *prefix)).map(|it| &**it.0)
+        let heaviest = self.directories.iter().max_by_key(|(prefix, it)| (weight(it), *prefix));
+        heaviest.map(|(prefix, _)| &**prefix)
     }
 
     fn range_of<'a>(&self, key: &'a str) -> Option<(&'a str, usize)> {
@@ -269,7 +270,7 @@ impl Planner {
         let rank = |it: &Directory| (it.is_discovering || !it.ranges.is_empty(), it.window.start);
         let mut ranks: Vec<_> = self.directories.values().map(rank).collect();
         let middle = ranks.len() / 2;
-        let least = *ranks.select_nth_unstable(middle).1;
+        let (_, &mut least, _) = ranks.select_nth_unstable(middle);
         self.directories.retain(|_, it| rank(it) > least);
         self.ranges = self.directories.values().map(|it| it.ranges.len()).sum();
     }

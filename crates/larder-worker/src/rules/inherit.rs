@@ -30,21 +30,49 @@ pub struct InheritedSetting {
     pub from: RulePath,
 }
 
-/// Returns whether a rule changes a setting, and whether it names it at all.
-type SettingTest = fn(&Rule) -> (bool, bool);
+/// A setting of a rule.
+struct Setting {
+    name: &'static str,
+    /// Returns whether a rule names the setting at all.
+    is_named: fn(&Rule) -> bool,
+    /// Returns whether a rule changes the setting from its default.
+    is_changed: fn(&Rule) -> bool,
+}
 
 /// The settings of 0.4.0, in which no rule inherited anything.
-const EARLIER_SETTINGS: [(&str, SettingTest); 8] = [
-    ("cache", |it| (!it.is_cached(), it.cache.is_some() || it.names_limits())),
-    ("prefetch", |it| (it.prefetch == Some(false), it.prefetch.is_some())),
-    ("pin", |it| (it.pin.is_some(), it.pin.is_some())),
-    ("priority", |it| {
-        (it.priority.is_some_and(|it| it != Priority::Normal), it.priority.is_some())
-    }),
-    ("ttl", |it| (it.ttl.is_some(), it.ttl.is_some())),
-    ("quota", |it| (it.quota.is_some(), it.quota.is_some())),
-    ("quota_files", |it| (it.quota_files.is_some(), it.quota_files.is_some())),
-    ("table", |it| (it.table.is_some_and(|it| it != TableFormat::Auto), it.table.is_some())),
+const EARLIER_SETTINGS: [Setting; 8] = [
+    Setting {
+        name: "cache",
+        is_named: |it| it.cache.is_some() || it.names_limits(),
+        is_changed: |it| !it.is_cached(),
+    },
+    Setting {
+        name: "prefetch",
+        is_named: |it| it.prefetch.is_some(),
+        is_changed: |it| it.prefetch == Some(false),
+    },
+    Setting { name: "pin", is_named: |it| it.pin.is_some(), is_changed: |it| it.pin.is_some() },
+    Setting {
+        name: "priority",
+        is_named: |it| it.priority.is_some(),
+        is_changed: |it| it.priority.is_some_and(|it| it != Priority::Normal),
+    },
+    Setting { name: "ttl", is_named: |it| it.ttl.is_some(), is_changed: |it| it.ttl.is_some() },
+    Setting {
+        name: "quota",
+        is_named: |it| it.quota.is_some(),
+        is_changed: |it| it.quota.is_some(),
+    },
+    Setting {
+        name: "quota_files",
+        is_named: |it| it.quota_files.is_some(),
+        is_changed: |it| it.quota_files.is_some(),
+    },
+    Setting {
+        name: "table",
+        is_named: |it| it.table.is_some(),
+        is_changed: |it| it.table.is_some_and(|it| it != TableFormat::Auto),
+    },
 ];
 
 impl EffectiveRule {
@@ -82,12 +110,12 @@ pub fn inherited_settings(rules: &[Rule]) -> Vec<InheritedSetting> {
         chain.truncate(
             chain.iter().position(|it| !it.continues_parents()).map_or(chain.len(), |at| at + 1),
         );
-        for (setting, test) in EARLIER_SETTINGS {
-            let source = chain.iter().find(|it| test(it).1);
-            if let Some(source) = source.filter(|it| it.path != rule.path && test(it).0) {
+        for Setting { name, is_named, is_changed } in EARLIER_SETTINGS {
+            let source = chain.iter().find(|it| is_named(it));
+            if let Some(source) = source.filter(|it| it.path != rule.path && is_changed(it)) {
                 found.push(InheritedSetting {
                     rule: rule.path.clone(),
-                    setting,
+                    setting: name,
                     from: source.path.clone(),
                 });
             }
@@ -123,7 +151,7 @@ pub(super) fn class_of(stated: &Rule, inherited: Option<ClassRule>, fraction: f6
         true => ((limit as f64 * fraction) as u64).max(1),
         false => limit,
     };
-    let own_size = |size: Option<ByteSize>| size.map(|it| own(it.0));
+    let own_size = |size: Option<ByteSize>| size.map(|size| own(size.0));
     let class: ContentClass = stated.class();
     let inherited = inherited.unwrap_or_default();
     let pin_account = stated.pin.map(|_| PinAccount { id: class, entitled_bytes: 0 });

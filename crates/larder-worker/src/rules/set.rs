@@ -98,8 +98,9 @@ impl RuleSet {
             .iter()
             .filter_map(|it| Some((it.share_name()?, class_of(it, None, self.pinned.fraction))));
         let shares: Vec<_> = shares.collect();
-        self.shares_by_class = shares.iter().map(|it| (it.1.class, it.0.to_owned())).collect();
-        self.classes.extend(shares.iter().map(|it| it.1));
+        self.shares_by_class =
+            shares.iter().map(|&(name, share)| (share.class, name.to_owned())).collect();
+        self.classes.extend(shares.iter().map(|(_, share)| *share));
         for effective in self.effective.iter().filter(|it| it.counts_against_shares) {
             let Some(of_rule) = effective.class.filter(|it| it.class == effective.rule.class())
             else {

@@ -244,7 +244,11 @@ impl Worker {
     fn distrust_earlier_runs(&self, mount: &Mount) {
         mount.history.watermark.raise(Duration::ZERO, &self.clock);
         let record = &mount.record;
-        if (record.freshness == Freshness::Immutable || !mount.longest_freshness().1.is_zero())
+        let may_serve_stale = || {
+            let (_, stale_if_error) = mount.longest_freshness();
+            !stale_if_error.is_zero()
+        };
+        if (record.freshness == Freshness::Immutable || may_serve_stale())
             && !self.meta.statuses(&record.name, "", None, 1).is_ok_and(|it| it.is_empty())
         {
             self.interests.assume(Need::mount(mount));
@@ -345,7 +349,8 @@ impl Worker {
         let preconditions = PreconditionChecker::new(&resources, &foundation);
         let write_cache = WriteCache::new(&resources, &foundation);
         let sources = CopySources::new(&resources, &foundation);
-        let shared = (&sources, &MoveLocks::new(&resources, &foundation.router));
+        let move_locks = MoveLocks::new(&resources, &foundation.router);
+        let shared = (&sources, &move_locks);
         let evictor = Evictor::new(&resources, &foundation);
         let loader = Loader::new(&resources, &foundation, &fetcher, &opener, &contents);
         let directories = CacheDirectories::new(&resources);
@@ -357,7 +362,11 @@ impl Worker {
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
             witnesses: DirectoryWitnesses::new(&resources, &stats),
             catch_up: CatchUp::new(&resources, &foundation.router, &publisher),
-            renames: Renames::new(resources.clone(), Arc::clone(shared.1), Arc::clone(&publisher)),
+            renames: Renames::new(
+                resources.clone(),
+                Arc::clone(&move_locks),
+                Arc::clone(&publisher),
+            ),
             writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, shared),
             forwarder: Forwarder::new(&resources, &publisher, &write_cache, shared),
             trees: TreePrefetcher::new(&resources, &foundation, &fetcher, (&lister, &loader)),

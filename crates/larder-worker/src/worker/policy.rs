@@ -29,7 +29,7 @@ impl Worker {
             self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
         };
         let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
-        let names = tables.iter().map(|it| &it.0).chain(&directories).map(Path::to_string);
+        let names = tables.iter().map(|(table, _)| table).chain(&directories).map(Path::to_string);
         let files: Vec<_> = files.collect();
         let mut pinned = PinnedFiles::new(names.collect(), files.iter().map(|it| &it.path));
         pinned.table_bytes = files.iter().map(|it| it.length).sum();
@@ -42,7 +42,9 @@ impl Worker {
             mounts.get(&path.mount).is_ok_and(|it| router.owns(&it, &path.key, length.unwrap_or(0)))
         });
         pinned.capacity = if pinned.names.is_empty() { 0 } else { self.serving_capacity() };
-        pinned.fraction = self.serving_capacity() as f64 / self.cluster_capacity().0 as f64;
+        let own_capacity = self.serving_capacity();
+        let (cluster_capacity, _) = self.cluster_capacity();
+        pinned.fraction = own_capacity as f64 / cluster_capacity as f64;
         let account = |path: Path| {
             let is_shared = self.mounts.get(&path.mount).is_ok_and(|it| it.record.is_shared);
             let bytes = pinned_bytes.get(&path).copied().unwrap_or(0);
@@ -96,8 +98,8 @@ impl Worker {
     fn cluster_capacity(&self) -> (u64, u64) {
         let nodes = self.router.cluster().map(|it| it.report()).unwrap_or_default();
         let owners = nodes.iter().skip(1).filter(|it| it.share > 0 && it.state == "ok");
-        owners.fold((self.serving_capacity().max(1), 1), |sum, it| {
-            (sum.0 + it.capacity_bytes, sum.1 + 1)
+        owners.fold((self.serving_capacity().max(1), 1), |(capacity, count), owner| {
+            (capacity + owner.capacity_bytes, count + 1)
         })
     }
 }

@@ -90,8 +90,9 @@ impl ChangePublisher {
             return;
         }
         let _in_flight = self.notifier.in_flight.enter();
-        let written =
-            files.iter().filter(|it| matches!(it.1, NewFileState::Known(PathState::Present(_), _)));
+        let written = files
+            .iter()
+            .filter(|(_, state)| matches!(state, NewFileState::Known(PathState::Present(_), _)));
         let needs: Vec<_> = written.map(|(key, _)| Need::written_file(mount, key)).collect();
         let touched = || Touched::by_change(mount, files.iter().map(|(key, _)| key));
         let audience = self.invalidator.interests.audience(mount, &needs, touched).await;

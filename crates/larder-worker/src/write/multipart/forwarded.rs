@@ -55,6 +55,7 @@ impl ForwardedUploads {
 
     /// Forgets an upload. Dropping the result drops its cached parts.
     pub(crate) fn remove(&self, mount: &Mount, id: &str) -> Option<Arc<CachedUpload>> {
-        Some(self.uploads.remove(&(mount.record.name.clone(), id.to_owned()))?.1)
+        let (_, upload) = self.uploads.remove(&(mount.record.name.clone(), id.to_owned()))?;
+        Some(upload)
     }
 }
