@@ -92,9 +92,9 @@ impl ScanMerge {
             return ControlFlow::Break(());
         }
         let mut is_changed = false;
-        while let Some(change) = self.changes.next_if(|it| *it.0 <= *key) {
-            is_changed = change.0 == key;
-            self.found.extend(record_of(change));
+        while let Some((changed, change)) = self.changes.next_if(|(changed, _)| **changed <= *key) {
+            is_changed = changed == key;
+            self.found.extend(record_of((changed, change)));
         }
         if !is_changed {
             self.found.push((key.to_vec(), record.to_vec()));

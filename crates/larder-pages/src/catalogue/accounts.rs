@@ -31,25 +31,33 @@ pub(super) struct AccountIndex(usize);
 
 /// The usage of all accounts of one kind.
 #[derive(Debug, Default)]
-pub(super) struct Accounts(Vec<(Option<ContentClass>, Usage)>);
+pub(super) struct Accounts(Vec<Account>);
+
+/// The usage of the classes that share one limit.
+#[derive(Debug)]
+struct Account {
+    /// `None` for the account that a single class has to itself.
+    id: Option<ContentClass>,
+    usage: Usage,
+}
 
 impl Accounts {
     /// Adds a class with this `usage` to the account `id`, or to one of its own.
     pub(super) fn join(&mut self, id: Option<ContentClass>, usage: Usage) -> AccountIndex {
-        let known = self.0.iter().position(|(known, _)| id.is_some() && *known == id);
+        let known = self.0.iter().position(|account| id.is_some() && account.id == id);
         let at = known.unwrap_or_else(|| {
-            self.0.push((id, Usage::default()));
+            self.0.push(Account { id, usage: Usage::default() });
             self.0.len() - 1
         });
-        self.0[at].1 += usage;
+        self.0[at].usage += usage;
         AccountIndex(at)
     }
 
     pub(super) fn usage(&self, account: AccountIndex) -> Usage {
-        self.0[account.0].1
+        self.0[account.0].usage
     }
 
     pub(super) fn usage_mut(&mut self, account: AccountIndex) -> &mut Usage {
-        &mut self.0[account.0].1
+        &mut self.0[account.0].usage
     }
 }

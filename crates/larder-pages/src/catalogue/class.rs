@@ -144,6 +144,16 @@ pub(crate) struct ClassTable {
     rotation: u64,
 }
 
+/// A lane that takes part in the eviction order of a directory.
+struct WeightedLane {
+    /// The priority of the lane's class.
+    priority: Priority,
+    /// The lane's share of the first turns among lanes of equal priority.
+    weight: u64,
+    number: ClassNumber,
+    lane: LaneIndex,
+}
+
 impl ClassTable {
     pub(crate) fn new() -> Self {
         let fixed = || ClassEntry { is_active: true, ..ClassEntry::default() };
@@ -293,31 +303,34 @@ impl ClassTable {
         for at in 0..self.entries.len() {
             let number = ClassNumber(at as u8);
             if let Some(lane) = self.lane(number, directory) {
-                found.push((self.rule(number).priority, weight(lane), number, lane));
+                let priority = self.rule(number).priority;
+                found.push(WeightedLane { priority, weight: weight(lane), number, lane });
             }
         }
-        if let [(_, _, number, lane)] = found[..] {
+        if let [WeightedLane { number, lane, .. }] = found[..] {
             return vec![(number, lane)];
         }
         // Advancing by the golden ratio gives an evenly spread sequence, so each lane is picked in
         // proportion to its weight.
         self.rotation = self.rotation.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut order = Vec::with_capacity(found.len());
-        if let Some(replicas) = found.iter().position(|found| found.2 == ClassNumber::REPLICA) {
-            let (_, _, number, lane) = found.remove(replicas);
+        if let Some(replicas) = found.iter().position(|found| found.number == ClassNumber::REPLICA)
+        {
+            let WeightedLane { number, lane, .. } = found.remove(replicas);
             order.push((number, lane));
         }
         for priority in [Priority::Low, Priority::Normal, Priority::High] {
-            let mut equals: Vec<_> = found.iter().filter(|found| found.0 == priority).collect();
-            let total: u64 = equals.iter().map(|found| found.1).sum();
+            let mut equals: Vec<_> =
+                found.iter().filter(|found| found.priority == priority).collect();
+            let total: u64 = equals.iter().map(|found| found.weight).sum();
             let mut point = ((u128::from(total) * u128::from(self.rotation)) >> 64) as u64;
             let first = equals.iter().position(|found| {
-                let hit = point < found.1;
-                point = point.saturating_sub(found.1);
+                let hit = point < found.weight;
+                point = point.saturating_sub(found.weight);
                 hit
             });
             equals.rotate_left(first.unwrap_or(0));
-            order.extend(equals.iter().map(|found| (found.2, found.3)));
+            order.extend(equals.iter().map(|found| (found.number, found.lane)));
         }
         order
     }

@@ -113,7 +113,8 @@ pub(crate) fn cached_prefix(
     let catalogue = shared.catalogue();
     let is_small = slab::is_small(content.length);
     let is_readable = !is_small && catalogue.find_readable(content.id, content.length).is_some();
-    let mut known = (u32::MAX, PageSet::default());
+    let mut known_segment = u32::MAX;
+    let mut known_pages = PageSet::default();
     let mut is_cached = |page: u32| {
         if is_small {
             let page = larder_core::PageIndex(page);
@@ -121,11 +122,12 @@ pub(crate) fn cached_prefix(
             return catalogue.small_readable(small, page.range(content.length).length()).is_some();
         }
         let segment = page / SEGMENT_PAGES;
-        if known.0 != segment {
+        if known_segment != segment {
             let key = IndexKey { content: content.id, segment: SegmentIndex(segment) };
-            known = (segment, catalogue.pages(key));
+            known_segment = segment;
+            known_pages = catalogue.pages(key);
         }
-        is_readable && known.1.contains(page % SEGMENT_PAGES)
+        is_readable && known_pages.contains(page % SEGMENT_PAGES)
     };
     let pages = pages_of(range);
     let end_of = |page: u32| (u64::from(page) * PAGE_SIZE).clamp(range.start, range.end);

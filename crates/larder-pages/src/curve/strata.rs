@@ -58,11 +58,13 @@ impl Strata {
         of: impl Fn(&Stratum) -> (f64, f64),
     ) -> Estimate {
         let pairs = || self.0.iter().map(&of);
-        let (read, missed) = pairs().fold((0.0, 0.0), |sum, pair| (sum.0 + pair.0, sum.1 + pair.1));
+        let (read, missed) = pairs().fold((0.0, 0.0), |(all_read, all_missed), (read, missed)| {
+            (all_read + read, all_missed + missed)
+        });
         let strata = STRATA as f64;
         let mean_read = read / strata;
         let mean_missed = missed / strata;
-        let deviations = || pairs().map(|pair| (pair.0 - mean_read, pair.1 - mean_missed));
+        let deviations = || pairs().map(|(read, missed)| (read - mean_read, missed - mean_missed));
         let variance: f64 = deviations().map(|(read, _)| read * read).sum();
         let covariance: f64 = deviations().map(|(read, missed)| read * missed).sum();
         let slope = if variance > 0.0 { (covariance / variance).clamp(0.0, 1.0) } else { 0.0 };

@@ -43,6 +43,14 @@ pub(super) enum MoreWork {
     No,
 }
 
+/// A job that has left the queue.
+pub(super) struct DequeuedJob {
+    pub(super) job: FillJob,
+    /// The bytes that the job writes.
+    pub(super) bytes: u64,
+    pub(super) more: MoreWork,
+}
+
 /// The pending work of one directory's fill threads.
 #[derive(Default)]
 pub(super) struct DirectoryQueue {
@@ -92,13 +100,13 @@ impl DirectoryQueue {
         self.sweep = true;
     }
 
-    /// Dequeues the next job, if any, with the bytes it writes (at most about `bytes_max`).
-    pub(super) fn next(&mut self, bytes_max: u64) -> Option<(FillJob, u64, MoreWork)> {
+    /// Dequeues the next job, if any. It writes at most about `bytes_max`.
+    pub(super) fn next(&mut self, bytes_max: u64) -> Option<DequeuedJob> {
         if let Some(key) = self.checks.pop_front() {
-            return Some((FillJob::Check(key), 0, MoreWork::No));
+            return Some(DequeuedJob { job: FillJob::Check(key), bytes: 0, more: MoreWork::No });
         }
         if std::mem::take(&mut self.sweep) {
-            return Some((FillJob::Sweep, 0, MoreWork::No));
+            return Some(DequeuedJob { job: FillJob::Sweep, bytes: 0, more: MoreWork::No });
         }
         self.smalls_next = !self.smalls_next;
         if self.smalls_next && !self.smalls.is_empty() {
@@ -106,7 +114,7 @@ impl DirectoryQueue {
         }
         if let Some((batch, more)) = self.next_batch(bytes_max) {
             let bytes = batch.bytes();
-            return Some((FillJob::Write(batch), bytes, more));
+            return Some(DequeuedJob { job: FillJob::Write(batch), bytes, more });
         }
         (!self.smalls.is_empty()).then(|| self.next_smalls(bytes_max))
     }
@@ -121,7 +129,7 @@ impl DirectoryQueue {
         all
     }
 
-    fn next_smalls(&mut self, bytes_max: u64) -> (FillJob, u64, MoreWork) {
+    fn next_smalls(&mut self, bytes_max: u64) -> DequeuedJob {
         let mut files = Vec::new();
         let mut bytes = 0;
         let mut more = MoreWork::No;
@@ -135,7 +143,7 @@ impl DirectoryQueue {
             bytes += length;
             files.extend(self.smalls.pop_front());
         }
-        (FillJob::WriteSmall(files), bytes, more)
+        DequeuedJob { job: FillJob::WriteSmall(files), bytes, more }
     }
 
     fn next_batch(&mut self, bytes_max: u64) -> Option<(FillBatch, MoreWork)> {

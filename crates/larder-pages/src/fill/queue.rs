@@ -19,7 +19,7 @@ use std::time::Duration;
 use larder_core::{PAGE_SIZE, TaskKind, TimedLock, background::BusyGuard};
 use parking_lot::{Condvar, Mutex};
 
-use super::directory_queue::{DirectoryQueue, FillBatch, MoreWork};
+use super::directory_queue::{DequeuedJob, DirectoryQueue, FillBatch, MoreWork};
 use crate::{
     IndexKey, NewPage, Ownership, PutOutcome, PutRejection, disks::DIRECTORIES_MAX,
     evict::LaneIndex,
@@ -253,7 +253,9 @@ impl FillQueue {
             }
             if state.started {
                 let bytes_max = self.batch_bytes_max(&state);
-                if let Some((job, bytes, more)) = state.queue_mut(lane).next(bytes_max) {
+                if let Some(DequeuedJob { job, bytes, more }) =
+                    state.queue_mut(lane).next(bytes_max)
+                {
                     state.flushed += if state.closed { bytes } else { 0 };
                     drop(state);
                     self.wake(lane, more);

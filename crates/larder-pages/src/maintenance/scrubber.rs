@@ -68,6 +68,16 @@ enum StopReason {
     Unusable,
 }
 
+/// The result of reading a run of pages.
+struct ScrubbedRun {
+    /// The length of the content.
+    length: u64,
+    /// The bytes that were read.
+    bytes: u64,
+    /// The pages that fail their checksum.
+    suspects: PageSet,
+}
+
 struct Scrubber<'a> {
     shared: &'a SharedState,
     lane: LaneIndex,
@@ -206,7 +216,7 @@ impl<'a> Scrubber<'a> {
     /// Reads a run of pages, rechecks those that fail their checksum, and sleeps to keep to the
     /// rate limit.
     fn step(&mut self, key: IndexKey, run: Range<u32>) -> std::result::Result<(), StopReason> {
-        let Some((length, bytes, suspects)) = self.read(key, run) else {
+        let Some(ScrubbedRun { length, bytes, suspects }) = self.read(key, run) else {
             return self.check_running();
         };
         self.shared.metrics.pages_scrubbed_bytes.inc_by(bytes);
@@ -216,9 +226,8 @@ impl<'a> Scrubber<'a> {
         self.pace(bytes)
     }
 
-    /// Reads the pages of `run` that are still resident. Returns the content length, the bytes
-    /// read, and the pages that fail their checksum.
-    fn read(&mut self, key: IndexKey, run: Range<u32>) -> Option<(u64, u64, PageSet)> {
+    /// Reads the pages of `run` that are still resident.
+    fn read(&mut self, key: IndexKey, run: Range<u32>) -> Option<ScrubbedRun> {
         let (length, pinned) = {
             let mut catalogue = self.shared.catalogue();
             let found = catalogue.find(key.content)?;
@@ -266,7 +275,7 @@ impl<'a> Scrubber<'a> {
                 }
             }
         }
-        Some((length, bytes, suspects))
+        Some(ScrubbedRun { length, bytes, suspects })
     }
 
     fn verify_suspects(&self, key: IndexKey, length: u64, suspects: &PageSet) {
