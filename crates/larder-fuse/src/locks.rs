@@ -13,9 +13,21 @@ const FLAGS_OFFSET: usize = 40 + 16 + 24;
 /// `FUSE_LK_FLOCK` in the kernel's `linux/fuse.h`.
 const FLOCK: u32 = 1;
 
-/// The arguments of a request for a lock: its file, its owner, its first and last byte, its type
-/// and its process.
-pub(crate) type LockArgs = (INodeNo, FileHandle, LockOwner, [u64; 2], i32, u32);
+/// The arguments of a request for a lock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LockArgs {
+    pub(crate) ino: INodeNo,
+    pub(crate) fh: FileHandle,
+    pub(crate) owner: LockOwner,
+    /// The first byte of the range.
+    pub(crate) start: u64,
+    /// The last byte of the range.
+    pub(crate) last: u64,
+    /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
+    pub(crate) kind: i32,
+    /// The process that asks for the lock.
+    pub(crate) pid: u32,
+}
 
 impl FuseServer {
     pub(crate) fn test_lock(&self, req: &Request, args: LockArgs, reply: ReplyLock) {
@@ -39,7 +51,7 @@ impl FuseServer {
         let request = request(req);
         let lock = lock_of(req, args);
         let call = FuseOperation("setlk").by(request);
-        if args.4 == libc::F_UNLCK {
+        if args.kind == libc::F_UNLCK {
             let work = async move { vfs.unlock(request, lock).await };
             return self.executor.run_mutation(call, work, reply_empty(reply));
         }
@@ -52,7 +64,7 @@ impl FuseServer {
     }
 }
 
-fn lock_of(req: &Request, (inode, handle, owner, [start, last], kind, process): LockArgs) -> Lock {
+fn lock_of(req: &Request, LockArgs { ino, fh, owner, start, last, kind, pid }: LockArgs) -> Lock {
     const { assert!(size_of::<Request>() == 40, "a request is its header") };
     let flags = ptr::with_exposed_provenance::<u32>(ptr::from_ref(req).addr() + FLAGS_OFFSET);
     #[expect(unsafe_code, reason = "the FUSE library does not pass on `lk_flags`")]
@@ -61,5 +73,5 @@ fn lock_of(req: &Request, (inode, handle, owner, [start, last], kind, process): 
     let is_flock = unsafe { flags.read_unaligned() } & FLOCK != 0;
     let span =
         Span { is_flock, is_exclusive: kind == libc::F_WRLCK, start, end: last.saturating_add(1) };
-    Lock { owner: owner.0, inode: inode.0, handle: handle.0, process, ..Lock::of(span) }
+    Lock { owner: owner.0, inode: ino.0, handle: fh.0, process: pid, ..Lock::of(span) }
 }

@@ -23,6 +23,7 @@ use crate::{
     arguments::{entry, permissions, request, time_or},
     data::is_buffered,
     executor::{FuseOperation, METADATA_TIMEOUT},
+    locks::LockArgs,
     negotiate,
     prefault::PREFAULT_INODE,
     reply::{
@@ -131,7 +132,7 @@ impl Filesystem for FuseServer {
         pid: u32,
         reply: ReplyLock,
     ) {
-        self.test_lock(req, (ino, fh, owner, [start, last], kind, pid), reply);
+        self.test_lock(req, LockArgs { ino, fh, owner, start, last, kind, pid }, reply);
     }
 
     fn setlk(
@@ -147,7 +148,7 @@ impl Filesystem for FuseServer {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        self.set_lock(req, (ino, fh, owner, [start, last], kind, pid), waits, reply);
+        self.set_lock(req, LockArgs { ino, fh, owner, start, last, kind, pid }, waits, reply);
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -290,7 +291,7 @@ impl Filesystem for FuseServer {
         // rsync sends "now" with every modification time, and that is not worth storing.
         let accessed = atime.map(|it| time_or(it, modified.unwrap_or(self.vfs.now())));
         let permissions = mode.map(permissions);
-        let handle = fh.map(|it| it.0);
+        let handle = fh.map(|fh| fh.0);
         let wanted = AttributeChanges { length, handle, permissions, uid, gid, modified, accessed };
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.set_attributes(request, ino.0, wanted).await };

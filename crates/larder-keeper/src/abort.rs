@@ -35,7 +35,8 @@ pub(crate) fn is_peer_exiting(socket: impl AsFd) -> bool {
     };
     let flags = || -> Option<u64> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", peer.pid)).ok()?;
-        stat.rsplit_once(')')?.1.split_whitespace().nth(6)?.parse().ok()
+        let (_, after_command) = stat.rsplit_once(')')?;
+        after_command.split_whitespace().nth(6)?.parse().ok()
     };
     flags().is_some_and(|flags| flags & EXITING != 0)
 }

@@ -139,7 +139,8 @@ impl Connection {
     /// Sends a request and waits until the keeper has carried it out.
     pub(crate) fn request(&self, message: Message, holdings: &Holdings) -> io::Result<()> {
         self.send(message, holdings)?;
-        match self.receive()?.0 {
+        let (reply, _) = self.receive()?;
+        match reply {
             Message::Done => Ok(()),
             other => Err(io::Error::other(format!("unexpected reply {other:?}"))),
         }

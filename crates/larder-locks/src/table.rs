@@ -94,9 +94,17 @@ impl JournalField for Lock {
 pub(crate) struct LockTable {
     journal: MountJournal,
     session: u64,
-    held: BTreeMap<Name, (Vec<Lock>, Slot)>,
+    held: BTreeMap<Name, HeldLocks>,
     count: usize,
     claims: HashMap<Name, FileClaims>,
+}
+
+/// The locks that programs hold on one file.
+#[derive(Debug, Default)]
+struct HeldLocks {
+    locks: Vec<Lock>,
+    /// The record of `locks` in the mount journal.
+    slot: Slot,
 }
 
 /// The claims on one file. Every held lock counts as a claim too.
@@ -162,7 +170,7 @@ impl LockTable {
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = (Name, Lock)> {
-        self.held.iter().flat_map(|(name, (locks, _))| locks.iter().map(|it| (*name, *it)))
+        self.held.iter().flat_map(|(name, held)| held.locks.iter().map(|it| (*name, *it)))
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -232,7 +240,7 @@ impl LockTable {
 
     /// Changes the locks of a file, in a way that needs no claim.
     pub(crate) fn update(&mut self, name: Name, change: impl FnOnce(&mut Vec<Lock>)) {
-        let (mut locks, _replaced) = self.held.remove(&name).unwrap_or_default();
+        let HeldLocks { mut locks, slot: _replaced } = self.held.remove(&name).unwrap_or_default();
         self.count -= locks.len();
         change(&mut locks);
         self.count += locks.len();
@@ -241,12 +249,12 @@ impl LockTable {
                 self.journal.put((RecordKind::Locks, self.session ^ name), self.session, |out| {
                     locks.encode(out)
                 });
-            self.held.insert(name, (locks, slot));
+            self.held.insert(name, HeldLocks { locks, slot });
         }
     }
 
     fn of(&self, name: Name) -> impl Iterator<Item = &Lock> {
-        self.held.get(&name).into_iter().flat_map(|(locks, _)| locks)
+        self.held.get(&name).into_iter().flat_map(|held| &held.locks)
     }
 }
 

@@ -36,8 +36,17 @@ pub struct Recovery {
     unfinished: Vec<(RenameJournal, DirectoryRename)>,
     /// Complete files, which are already visible as drafts.
     complete: Vec<RecoveredFile>,
-    /// Files that were kept aside, with their local paths.
-    aside: Vec<(PathBuf, Arc<StagedFile>, Path)>,
+    aside: Vec<FileKeptAside>,
+}
+
+/// A file that recovery has kept aside instead of uploading it.
+#[derive(Debug)]
+struct FileKeptAside {
+    /// Where the file is kept on local disk.
+    local_path: PathBuf,
+    staged: Arc<StagedFile>,
+    /// The name under which the file was written.
+    path: Path,
 }
 
 #[derive(Debug, Clone)]
@@ -119,7 +128,11 @@ impl Drafts {
             if let Some(reason) = reason.or(is_relocated.then_some(RELOCATED)) {
                 let local_path = staged.keep_aside(&record.path, reason);
                 record.queued.inspect(|_| self.staging.losses.record(&staged.path, &record.path));
-                aside.extend(local_path.map(|local_path| (local_path, staged, record.path)));
+                aside.extend(local_path.map(|local_path| FileKeptAside {
+                    local_path,
+                    staged,
+                    path: record.path,
+                }));
                 continue;
             }
             let (draft, duplicate) =
@@ -274,7 +287,7 @@ impl Recovery {
                 }
             }
         }
-        for (local_path, staged, path) in self.aside {
+        for FileKeptAside { local_path, staged, path } in self.aside {
             // The upload may have completed after all.
             if drafts.staging.is_stored(&path, &staged).await {
                 tracing::info!(%path, "removing a kept file because the store has identical data");

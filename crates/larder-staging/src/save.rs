@@ -247,7 +247,7 @@ impl Draft {
         state.edits.start_over(unsent);
         if state.metadata.are_saved() {
             let fields = &mut state.attributes.passed_on;
-            fields.retain(|it| !matches!(&*it.0, field::EXACT_MODE | field::RENAMED));
+            fields.retain(|(name, _)| !matches!(&**name, field::EXACT_MODE | field::RENAMED));
         }
         let is_saved = state.is_saved();
         match &state.source {

@@ -300,7 +300,8 @@ impl RemoteUpload {
     /// owner does not support leases.
     async fn lease(&self, lease: LeaseRequest) -> Result<Option<LeaseReply>> {
         let request = UploadMessage { lease: Some(lease), ..self.request(UploadOperation::Find) };
-        Ok(match call(&*self.peers, &request, &[]).await?.0 {
+        let (answer, _) = call(&*self.peers, &request, &[]).await?;
+        Ok(match answer {
             LeaseAnswer::Supported(reply) => Some(reply),
             LeaseAnswer::Unsupported(version) => version.map(|version| {
                 LeaseReply::Completed(CompletedUpload { version, fingerprint: None })
@@ -321,7 +322,8 @@ impl RemoteUpload {
     }
 
     async fn send_request<T: DeserializeOwned>(&self, operation: UploadOperation) -> Result<T> {
-        Ok(self.exchange(operation, &[]).await?.0)
+        let (reply, _) = self.exchange(operation, &[]).await?;
+        Ok(reply)
     }
 
     async fn exchange<T: DeserializeOwned>(

@@ -36,8 +36,16 @@ pub(super) struct PluginSocket {
     path: PathBuf,
     /// The name under which the socket is created. The kubelet ignores names with a leading dot.
     hidden: PathBuf,
-    /// The inode of the socket file, and the task that accepts its connections.
-    listening: Option<(u64, JoinHandle<()>)>,
+    listening: Option<Listening>,
+}
+
+/// A socket file that this process has created.
+#[derive(Debug)]
+struct Listening {
+    /// The inode of the socket file.
+    inode: u64,
+    /// The task that accepts its connections.
+    accepting: JoinHandle<()>,
 }
 
 impl PluginSocket {
@@ -71,7 +79,9 @@ impl PluginSocket {
             Error::internal(format!("cannot create the socket {shown}: {error}"))
         })?;
         let accepting = spawn_service(accept(listener, Arc::clone(service)));
-        self.listening.replace((inode, accepting)).inspect(|(_, previous)| previous.abort());
+        if let Some(previous) = self.listening.replace(Listening { inode, accepting }) {
+            previous.accepting.abort();
+        }
         tracing::info!(
             target: "larder::csi::endpoints", socket = %self.path.display(),
             "waiting for the kubelet"
@@ -82,7 +92,7 @@ impl PluginSocket {
     /// Removes the socket file, unless it belongs to a successor.
     pub(super) fn remove(self) {
         let current = fs::metadata(&self.path).map(|it| it.ino()).ok();
-        if self.listening.is_some_and(|(inode, _)| current == Some(inode)) {
+        if self.listening.is_some_and(|listening| current == Some(listening.inode)) {
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -119,7 +129,8 @@ pub(super) async fn serve_health(listener: TcpListener) {
 
 fn answer_probe(request: Request<Incoming>) -> Ready<Result<Response<Full<Bytes>>, Infallible>> {
     let mut response = Response::default();
-    if !matches!(request.into_parts().0.uri.path(), "/healthz" | "/readyz") {
+    let (head, _body) = request.into_parts();
+    if !matches!(head.uri.path(), "/healthz" | "/readyz") {
         *response.status_mut() = StatusCode::NOT_FOUND;
     }
     ready(Ok(response))

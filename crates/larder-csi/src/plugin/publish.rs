@@ -37,11 +37,14 @@ pub(super) struct Publisher {
 }
 
 /// Marks a target as busy.
-struct TargetGuard<'a>(&'a Publisher, PathBuf);
+struct TargetGuard<'a> {
+    publisher: &'a Publisher,
+    target: PathBuf,
+}
 
 impl Drop for TargetGuard<'_> {
     fn drop(&mut self) {
-        self.0.busy.lock().remove(&self.1);
+        self.publisher.busy.lock().remove(&self.target);
     }
 }
 
@@ -156,7 +159,7 @@ impl Publisher {
         if !self.busy.lock().insert(target.to_owned()) {
             return Err(Code::Aborted.because("another call for this volume is in progress"));
         }
-        Ok(TargetGuard(self, target.to_owned()))
+        Ok(TargetGuard { publisher: self, target: target.to_owned() })
     }
 }
 

@@ -244,8 +244,9 @@ impl<T: JournalField> JournalField for Vec<T> {
 impl<A: JournalField, B: JournalField> JournalField for (A, B) {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-        self.1.encode(out);
+        let (first, second) = self;
+        first.encode(out);
+        second.encode(out);
     }
 
     fn decode(input: &mut &[u8]) -> Option<Self> {

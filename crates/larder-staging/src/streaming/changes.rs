@@ -18,6 +18,7 @@ use super::{
     layout::{Layout, PART_SIZE},
     parts::PartTable,
     sender::{PartSender, SharedParts, UploadSpec},
+    state::StreamedUpload,
     state::Streaming,
 };
 use crate::{
@@ -52,7 +53,9 @@ impl Draft {
         let started = table.started();
         drop(table);
         match &streaming.upload {
-            Some((_, time)) if may_restart && is_too_old(*time, state.stat.modified, started) => {
+            Some(upload)
+                if may_restart && is_too_old(upload.time, state.stat.modified, started) =>
+            {
                 streaming.disable()
             }
             _ if !is_due => {}
@@ -68,8 +71,8 @@ impl Draft {
         let time = state.stat.modified + Duration::from_nanos(1);
         match self.upload_spec(state, time) {
             Some(spec) => {
-                state.streaming.upload =
-                    Some((PartSender::spawn(&self.staging, spec, parts), time));
+                let sender = PartSender::spawn(&self.staging, spec, parts);
+                state.streaming.upload = Some(StreamedUpload { sender, time });
                 state.streaming.uploads += 1;
             }
             None => state.streaming.disable(),
@@ -94,13 +97,14 @@ impl Draft {
             return None;
         }
         if state.has_dropped_parts() {
-            let (sender, time) = upload.filter(|(sender, _)| sender.spec.path == to.path)?;
+            let StreamedUpload { sender, time } =
+                upload.filter(|it| it.sender.spec.path == to.path)?;
             if !has_outdated_metadata {
                 state.stat.modified = time;
             }
             return Some(sender);
         }
-        if let Some((sender, time)) = upload
+        if let Some(StreamedUpload { sender, time }) = upload
             && !sender.has_failed()
             && !is_too_old(time, state.stat.modified, (length / PART_SIZE) as u32)
             && length <= Layout::Growing.capacity()
@@ -154,7 +158,7 @@ fn shares_a_part(staged: &StagedFile, base: &FileStatus) -> bool {
 impl DraftState {
     /// Gives a closed file the time that it will have once its upload in progress is completed.
     pub(crate) fn take_time_of_parts(&mut self) {
-        if let Some((_, time)) = self.streaming.upload
+        if let Some(StreamedUpload { time, .. }) = self.streaming.upload
             && !is_too_old(time, self.stat.modified, (self.stat.length / PART_SIZE) as u32)
         {
             self.stat.modified = time;

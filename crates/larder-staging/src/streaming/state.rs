@@ -10,8 +10,7 @@ use super::sender::{PartSender, SharedParts};
 pub(crate) struct Streaming {
     /// `None` until a write reaches beyond the first part.
     pub(super) parts: Option<Arc<SharedParts>>,
-    /// The upload, and the modification time that it stores.
-    pub(super) upload: Option<(PartSender, SystemTime)>,
+    pub(super) upload: Option<StreamedUpload>,
     pub(super) uploads: u8,
     /// Whether nothing is sent before the next save.
     pub(super) is_disabled: bool,
@@ -21,10 +20,18 @@ pub(crate) struct Streaming {
     pub(crate) has_outdated_metadata: bool,
 }
 
+/// An upload that began before its draft was saved.
+#[derive(Debug)]
+pub(super) struct StreamedUpload {
+    pub(super) sender: PartSender,
+    /// The modification time that the upload stores.
+    pub(super) time: SystemTime,
+}
+
 impl Streaming {
     /// Returns the parts of the upload, if one is running.
     pub(super) fn running_parts(&self) -> Option<&SharedParts> {
-        let (sender, _) = self.upload.as_ref()?;
+        let sender = &self.upload.as_ref()?.sender;
         self.parts.as_deref().filter(|_| !sender.has_failed())
     }
 
