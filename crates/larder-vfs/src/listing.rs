@@ -39,8 +39,15 @@ pub(crate) struct OpenDirectory {
     number: u64,
     /// The directory; `None` for the root.
     directory: Option<Path>,
-    /// The journal record, and the page that it holds.
-    window: Mutex<(Slot, Option<Arc<ListingWindow>>)>,
+    window: Mutex<RecordedWindow>,
+}
+
+/// The current page of an open directory, with its record in the mount journal.
+#[derive(Debug, Default)]
+struct RecordedWindow {
+    /// Removes the record when it is dropped.
+    _slot: Slot,
+    window: Option<Arc<ListingWindow>>,
 }
 
 /// One page of a listing and its position.
@@ -173,7 +180,7 @@ impl OpenDirectory {
     }
 
     fn cached_window(&self) -> Option<Arc<ListingWindow>> {
-        self.window.lock().1.clone()
+        self.window.lock().window.clone()
     }
 
     fn set_window(&self, journal: &MountJournal, window: Option<Arc<ListingWindow>>) {
@@ -182,7 +189,7 @@ impl OpenDirectory {
             window.is_some().encode(out);
             window.iter().for_each(|window| window.encode(out));
         });
-        *self.window.lock() = (slot, window);
+        *self.window.lock() = RecordedWindow { _slot: slot, window };
     }
 
     /// Returns the directory, or `None` for the root.

@@ -407,7 +407,8 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 /// Returns a numeric field of `stat`. Parsing starts after the second field, the command in
 /// parentheses, which may contain any character.
 fn stat_field(stat: &str, number: usize) -> Option<u32> {
-    stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(number - 3)?.parse().ok()
+    let (_, after_command) = stat.rsplit_once(')')?;
+    after_command.split_ascii_whitespace().nth(number - 3)?.parse().ok()
 }
 
 fn has_kill(status: &str) -> bool {

@@ -84,7 +84,7 @@ impl Vfs {
                 .get(handle)
                 .and_then(|open| self.handles.files.follow_inode(&open))
                 .ok();
-            let source = self.handles.source(handle).ok()?.0;
+            let (source, _) = self.handles.source(handle).ok()?;
             (!matches!(&source, DataSource::Stored(it) if Arc::ptr_eq(it, old))).then_some(source)
         };
         if find().is_none() {

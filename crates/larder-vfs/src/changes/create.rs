@@ -313,7 +313,8 @@ impl Vfs {
 /// Returns whether a new file looks like an rsync temporary file, `.NAME.XXXXXX` from mkstemp(3).
 /// Such a file is not a lock, so its existence check can wait until the upload.
 fn is_temporary_name(name: &str, permissions: u16) -> bool {
-    let end = name.strip_prefix('.').and_then(|rest| rest.rsplit_once('.')).unwrap_or_default().1;
+    let (_, end) =
+        name.strip_prefix('.').and_then(|rest| rest.rsplit_once('.')).unwrap_or_default();
     let has = |is_such: fn(&u8) -> bool| end.as_bytes().iter().filter(|c| is_such(c)).count();
     let is_mixed = (1..6).contains(&has(u8::is_ascii_uppercase));
     permissions == 0o600 && end.len() == 6 && has(u8::is_ascii_alphanumeric) == 6 && is_mixed

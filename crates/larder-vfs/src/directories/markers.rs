@@ -110,7 +110,7 @@ impl Directories {
         let _lock = self.lock_marker(directory).await;
         let _turn = self.exclude_other_nodes(&marker).await?;
         let local = self.local.get(directory);
-        let time = self.time(directory).0;
+        let (time, _) = self.time(directory);
         let write = async {
             match self.update_marker(&marker, local, change).await {
                 Err(error)

@@ -80,7 +80,8 @@ impl Handles {
         };
         let at = length.checked_sub(1)?;
         let mut byte = [0];
-        let read = match self.source(handle).ok()?.0 {
+        let (source, _open_file) = self.source(handle).ok()?;
+        let read = match source {
             DataSource::Staged(staged) => staged.read(&mut byte, at),
             DataSource::Stored(it) if PeerDraftId::of(it.handle.status()).is_some() => return None,
             DataSource::Stored(it) => self.namespace.filesystem.read_at(&it.handle, at, &mut byte),

@@ -43,8 +43,7 @@ pub(crate) struct DraftHandle {
     pub(crate) opening_thread: ProcessTask,
     /// The process that `opening_thread` belongs to.
     pub(crate) opener: ProcessTask,
-    /// The thread and process of the last write.
-    writer: Mutex<Option<(ProcessTask, ProcessTask)>>,
+    writer: Mutex<Option<LastWriter>>,
     /// Whether the opener has truncated the file to zero, and not saved it since.
     pub(crate) has_emptied: Mutex<bool>,
     /// Whether a program that is still alive has changed the data through it since the last save.
@@ -57,6 +56,14 @@ pub(crate) struct DraftHandle {
     has_writeback: AtomicBool,
     /// Whether the kernel wrote back mapped pages because the opener was killed.
     is_opener_killed: AtomicBool,
+}
+
+/// Who made the last write through a handle.
+#[derive(Debug, Clone, Copy)]
+struct LastWriter {
+    thread: ProcessTask,
+    /// The process that `thread` belongs to.
+    process: ProcessTask,
 }
 
 /// A close under a lock that may have been the last one, and has left the upload to the release.
@@ -121,7 +128,10 @@ impl DraftHandle {
         record: &DraftHandleRecord,
         grant: Grant,
     ) -> Self {
-        let writer = record.writer.map(|(thread, of)| (ProcessTask(thread), ProcessTask(of)));
+        let writer = record.writer.map(|(thread, process)| LastWriter {
+            thread: ProcessTask(thread),
+            process: ProcessTask(process),
+        });
         Self {
             record: HandleSlot::default(),
             number,
@@ -133,7 +143,7 @@ impl DraftHandle {
             is_lingering: false.into(),
             has_emptied: false.into(),
             has_opener_written: writer
-                .is_some_and(|(_, process)| process == ProcessTask(record.opener))
+                .is_some_and(|last| last.process == ProcessTask(record.opener))
                 .into(),
             // The journal does not tell.
             has_opener_closed: true.into(),
@@ -156,7 +166,7 @@ impl DraftHandle {
             user: self.user,
             opening_thread: self.opening_thread.0,
             opener: self.opener.0,
-            writer: writer.map(|(thread, process)| (thread.0, process.0)),
+            writer: writer.map(|last| (last.thread.0, last.process.0)),
             has_writeback: self.has_writeback(),
             is_opener_killed: self.is_opener_killed.load(Ordering::Relaxed),
         };
@@ -170,10 +180,10 @@ impl DraftHandle {
     pub(crate) fn record_write(&self, journal: &MountJournal, request: Request) {
         let thread = request.task();
         let mut writer = self.writer.lock();
-        if writer.is_none_or(|(last, _)| last != thread) {
+        if writer.is_none_or(|last| last.thread != thread) {
             let process =
                 if thread == self.opening_thread { self.opener } else { thread.process() };
-            *writer = Some((thread, process));
+            *writer = Some(LastWriter { thread, process });
             *self.has_opener_written.lock() |= process == self.opener;
             drop(writer);
             self.record.update(|| self.write(journal));
@@ -219,6 +229,6 @@ impl DraftHandle {
 
     /// Returns the process that last called write(2).
     pub(crate) fn last_writer(&self) -> Option<ProcessTask> {
-        self.writer.lock().map(|(_, process)| process)
+        self.writer.lock().map(|last| last.process)
     }
 }

@@ -42,8 +42,16 @@ impl OpenLink {
 #[derive(Debug)]
 pub(crate) struct OpenLinks {
     journal: MountJournal,
-    by_draft: Mutex<HashMap<u64, (Vec<OpenLink>, Slot)>>,
+    by_draft: Mutex<HashMap<u64, RecordedLinks>>,
     renames: RwLock<()>,
+}
+
+/// The links to one draft.
+#[derive(Debug, Default)]
+struct RecordedLinks {
+    links: Vec<OpenLink>,
+    /// The record of `links` in the mount journal.
+    slot: Slot,
 }
 
 impl OpenLinks {
@@ -58,19 +66,21 @@ impl OpenLinks {
         is_open: impl Fn(u64) -> bool,
     ) -> Result<()> {
         for record in records.into_iter().filter(|record| is_open(record.key)) {
-            self.by_draft.lock().insert(record.key, (record.read()?, record.slot));
+            self.by_draft
+                .lock()
+                .insert(record.key, RecordedLinks { links: record.read()?, slot: record.slot });
         }
         Ok(())
     }
 
     pub(crate) fn get(&self, draft: u64) -> Vec<OpenLink> {
-        self.by_draft.lock().get(&draft).map(|(links, _)| links.clone()).unwrap_or_default()
+        self.by_draft.lock().get(&draft).map(|it| it.links.clone()).unwrap_or_default()
     }
 
     /// Adds a link whose name was unused, so that an earlier link of that name is gone.
     pub(crate) fn add(&self, draft: u64, link: OpenLink) {
         let mut by_draft = self.by_draft.lock();
-        let (links, slot) = by_draft.entry(draft).or_default();
+        let RecordedLinks { links, slot } = by_draft.entry(draft).or_default();
         links.retain(|earlier| earlier.path != link.path);
         links.push(link);
         *slot = self.record(draft, &*links);
@@ -78,7 +88,7 @@ impl OpenLinks {
 
     /// Records that the link `id` has the draft's state `stat`.
     pub(crate) fn mark_written(&self, draft: u64, id: u64, stat: StatFields) {
-        if let Some((links, slot)) = self.by_draft.lock().get_mut(&draft) {
+        if let Some(RecordedLinks { links, slot }) = self.by_draft.lock().get_mut(&draft) {
             links.iter_mut().filter(|link| link.id == id).for_each(|link| link.stat = stat);
             *slot = self.record(draft, &*links);
         }
@@ -92,18 +102,18 @@ impl OpenLinks {
     /// Holds off writes to links, if renaming the file or directory `from` moves one.
     pub(crate) async fn lock_for_rename(&self, from: &Path) -> Option<RwLockWriteGuard<'_, ()>> {
         let moves = |link: &OpenLink| link.below(from).is_some();
-        let moves_link = self.by_draft.lock().values().any(|(links, _)| links.iter().any(moves));
+        let moves_link = self.by_draft.lock().values().any(|it| it.links.iter().any(moves));
         if moves_link { Some(self.renames.write().await) } else { None }
     }
 
     /// Returns whether a save of an open file may still write to `path`.
     pub(crate) fn has_link_at(&self, path: &Path) -> bool {
-        self.by_draft.lock().values().flat_map(|(links, _)| links).any(|it| it.path == *path)
+        self.by_draft.lock().values().flat_map(|it| &it.links).any(|it| it.path == *path)
     }
 
     /// Follows the rename of a file or directory. Neither path ends with a slash.
     pub(crate) fn rename(&self, from: &Path, to: &Path) {
-        for (draft, (links, slot)) in self.by_draft.lock().iter_mut() {
+        for (draft, RecordedLinks { links, slot }) in self.by_draft.lock().iter_mut() {
             let mut has_moved = false;
             for link in links.iter_mut() {
                 let key = link.below(from).map(|rest| Key::new(&format!("{}{rest}", to.key)));
@@ -119,7 +129,7 @@ impl OpenLinks {
 
     /// Ends the links named `path`, over which another file was renamed.
     pub(crate) fn remove_name(&self, path: &Path) {
-        for (draft, (links, slot)) in self.by_draft.lock().iter_mut() {
+        for (draft, RecordedLinks { links, slot }) in self.by_draft.lock().iter_mut() {
             if links.extract_if(.., |link| link.path == *path).count() > 0 {
                 *slot = self.record(*draft, &*links);
             }

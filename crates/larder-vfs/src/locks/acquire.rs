@@ -46,7 +46,10 @@ impl FileLocks {
                 continue;
             }
             // The file was renamed during the wait, and its holder has only given up the old name.
-            if own.is_empty() && self.lock_name(&lock).await?.1 != name {
+            if own.is_empty()
+                && let (_, current_name) = self.lock_name(&lock).await?
+                && current_name != name
+            {
                 continue;
             }
             self.update_locked_ranges(lock.inode);

@@ -58,7 +58,7 @@ impl Names {
 /// file has an extension, or begins with an underscore like `_last_checkpoint`.
 fn is_staging_name(name: &str) -> bool {
     let Some((file, number)) = name.rsplit_once('#') else { return false };
-    let extension = file.rsplit_once('.').unwrap_or_default().1;
+    let (_, extension) = file.rsplit_once('.').unwrap_or_default();
     let has_extension = extension.starts_with(|c: char| c.is_ascii_lowercase())
         && extension.bytes().all(|c| c.is_ascii_alphanumeric());
     (has_extension || (file.starts_with('_') && !file.contains(' ')))

@@ -100,7 +100,8 @@ impl MetadataPrefetcher {
 
     /// Gets the time of a directory from the store, unless a valid one is known.
     pub(crate) async fn refresh_time(self: &Arc<Self>, directory: &Path) {
-        if !self.directories.time(directory).1.is_zero() {
+        let (_, valid_for) = self.directories.time(directory);
+        if !valid_for.is_zero() {
             return;
         }
         let mut refresh = pin!(self.directories.refresh(directory));

@@ -16,17 +16,24 @@ const UPCOMING_MAX: usize = 16_384;
 /// The state of the latest walk.
 #[derive(Debug, Default)]
 pub(super) struct WalkDetector {
-    /// The directories that were seen and not yet listed, and whether each has been prefetched.
-    upcoming: VecDeque<(Path, bool)>,
+    /// The directories that were seen and not yet listed.
+    upcoming: VecDeque<UpcomingDirectory>,
     /// How many of them, from the front, are in the directory that is being listed.
     children: usize,
     hits: usize,
 }
 
+/// A directory that the walk is expected to list.
+#[derive(Debug)]
+struct UpcomingDirectory {
+    path: Path,
+    is_prefetched: bool,
+}
+
 impl WalkDetector {
     /// Records that a program begins to list `directory`.
     pub(super) fn record_start(&mut self, directory: &Path) {
-        if self.upcoming.pop_front().is_some_and(|(next, _)| next == *directory) {
+        if self.upcoming.pop_front().is_some_and(|next| next.path == *directory) {
             self.hits += 1;
         } else {
             *self = Self::default();
@@ -37,13 +44,15 @@ impl WalkDetector {
     /// Records the subdirectories of a page of that listing, and returns what to list now.
     pub(super) fn record_page(&mut self, subdirectories: impl Iterator<Item = Path>) -> Vec<Path> {
         for path in subdirectories.take(UPCOMING_MAX - self.children) {
-            self.upcoming.insert(self.children, (path, false));
+            self.upcoming.insert(self.children, UpcomingDirectory { path, is_prefetched: false });
             self.children += 1;
         }
         self.upcoming.truncate(UPCOMING_MAX);
         let next = self.upcoming.iter_mut().take(AHEAD_MAX.min(self.hits / HITS_PER_PREFETCH));
-        next.filter_map(|(path, is_done)| (!std::mem::replace(is_done, true)).then(|| path.clone()))
-            .collect()
+        next.filter_map(|it| {
+            (!std::mem::replace(&mut it.is_prefetched, true)).then(|| it.path.clone())
+        })
+        .collect()
     }
 }
 

@@ -72,8 +72,8 @@ impl Versions {
             let path = self.path_of_peer_draft(directory, &draft)?;
             let is_shown = draft.report.summary.base.is_none()
                 && self.coordinator.draft_exchange_for(&path).is_some();
-            let name = split_path(&path).filter(|_| is_shown)?.1.to_owned();
-            Some((name, Inode::File(path, status_of_peer_draft(&draft))))
+            let (_, name) = split_path(&path).filter(|_| is_shown)?;
+            Some((name.to_owned(), Inode::File(path, status_of_peer_draft(&draft))))
         };
         exchange.ask_all(holders, &query).await.into_iter().filter_map(entry).collect()
     }

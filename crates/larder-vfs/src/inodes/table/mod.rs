@@ -54,12 +54,20 @@ pub(crate) struct InodeTable {
     root: Arc<Inode>,
     shards: Box<[Mutex<HashMap<u64, InodeEntry>>]>,
     /// Maps the hash of a rebound inode to the number that the kernel uses for it.
-    aliases: RwLock<HashMap<u64, (u64, Slot)>>,
+    aliases: RwLock<HashMap<u64, Alias>>,
     /// Above this many inodes, the kernel is asked to prune some.
     count_max: usize,
     count: AtomicUsize,
     insertions: AtomicU32,
     prune_cursor: Mutex<PruneCursor>,
+}
+
+/// The inode that a hash stands for, where their numbers differ.
+#[derive(Debug)]
+struct Alias {
+    number: u64,
+    /// Removes the record from the mount journal when it is dropped.
+    _slot: Slot,
 }
 
 /// Keeps the number of an inode from changing before the kernel knows it.
@@ -189,7 +197,7 @@ impl InodeTable {
             // An alias is written before its inode, and removed after it.
             let number = slot.counter();
             if self.get(number).is_some_and(|inode| inode.number() == hash) {
-                self.aliases.write().insert(hash, (number, slot));
+                self.aliases.write().insert(hash, Alias { number, _slot: slot });
             }
         }
         retired.into_iter().for_each(|(number, version)| self.rebind(number, version));
@@ -265,7 +273,7 @@ impl InodeTable {
         if matches!(inode, Inode::Draft(_)) {
             return number;
         }
-        self.aliases.read().get(&number).map_or(number, |(aliased, _)| *aliased)
+        self.aliases.read().get(&number).map_or(number, |alias| alias.number)
     }
 
     /// Rebinds `number` to `inode`, which must have the same content.
@@ -304,7 +312,7 @@ impl InodeTable {
             aliases.remove(&hash);
         } else {
             let slot = self.journal.put((RecordKind::Alias, hash), number, |_| ());
-            aliases.insert(hash, (number, slot));
+            aliases.insert(hash, Alias { number, _slot: slot });
         }
     }
 
@@ -313,7 +321,7 @@ impl InodeTable {
             return;
         }
         let mut aliases = self.aliases.write();
-        if aliases.get(&hash).is_some_and(|(aliased, _)| *aliased == number) {
+        if aliases.get(&hash).is_some_and(|alias| alias.number == number) {
             aliases.remove(&hash);
         }
     }
