@@ -9,7 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 use larder_core::{ErrorKind, Freshness};
 
 use crate::{
-    history::{Answer, FileState, History, Moment, NodeIndex, Operation, Request, Value},
+    history::{
+        Answer, FileState, History, Moment, NodeIndex, Notification, Operation, Request, Value,
+    },
     layout::Role,
     run::Settings,
 };
@@ -30,16 +32,37 @@ pub(crate) struct Violation {
     span: (Moment, Moment),
 }
 
+/// Why the model does not allow one answer.
+struct Mismatch {
+    key: &'static str,
+    /// The time of the change that was missed, or else the start of the request.
+    since: Moment,
+    reason: &'static str,
+}
+
 /// The oldest state that a rule allows, and the rule.
 type Bound = (usize, &'static str);
-/// A node, one of its runs, and a key.
-type Viewer = (NodeIndex, u32, &'static str);
+
+/// One process of a node, as a reader of one key.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Viewer {
+    node: NodeIndex,
+    /// Which of the node's processes it is.
+    run: u32,
+    key: &'static str,
+}
 
 struct Checker<'a> {
     settings: &'a Settings,
     history: &'a History,
     /// When each answer was given, and the state that explains it.
     shown: BTreeMap<Viewer, Vec<(Moment, usize)>>,
+}
+
+impl Viewer {
+    fn of(request: &Request, key: &'static str) -> Self {
+        Self { node: request.node, run: request.run, key }
+    }
 }
 
 impl Violation {
@@ -63,7 +86,7 @@ pub(crate) fn check(settings: &Settings, history: &History) -> Result<(), Violat
     requests.sort_by_key(|(_, request)| request.end.as_ref().map(|(at, _)| *at));
     requests.into_iter().try_for_each(|(number, request)| {
         let end = request.end.as_ref().map_or(request.begin, |(at, _)| *at);
-        checker.check_request(request).map_err(|(key, since, reason)| Violation {
+        checker.check_request(request).map_err(|Mismatch { key, since, reason }| Violation {
             reason: format!("{reason}: request #{number}, {key}"),
             key,
             span: (since, end),
@@ -72,11 +95,8 @@ pub(crate) fn check(settings: &Settings, history: &History) -> Result<(), Violat
 }
 
 impl Checker<'_> {
-    fn check_request(
-        &mut self,
-        request: &Request,
-    ) -> Result<(), (&'static str, Moment, &'static str)> {
-        let fault = |reason| Err((request.key, request.begin, reason));
+    fn check_request(&mut self, request: &Request) -> Result<(), Mismatch> {
+        let fault = |reason| Err(Mismatch { key: request.key, since: request.begin, reason });
         let Some((end, result)) = &request.end else {
             return if request.is_lost { Ok(()) } else { fault("no response") };
         };
@@ -101,7 +121,7 @@ impl Checker<'_> {
             Ok(Answer::Corrupt(_)) => fault("wrong bytes"),
             Ok(answer) => {
                 if let Some((key, state)) = self.changed_state(request, answer) {
-                    let shown = self.shown.entry((request.node, request.run, key)).or_default();
+                    let shown = self.shown.entry(Viewer::of(request, key)).or_default();
                     shown.push((*end, state));
                 }
                 Ok(())
@@ -110,10 +130,15 @@ impl Checker<'_> {
             Err(ErrorKind::Stale) => {
                 let bounds = self.bounds(request, (request.key, Some(0)), *end);
                 let (oldest, _) = bounds.into_iter().max().unwrap_or_default();
-                let fresh_since = before(request.begin, self.ages_of_mount().1);
+                let (_, of_names) = self.ages_of_mount();
+                let fresh_since = before(request.begin, of_names);
                 match history.may_be_stale(request, (fresh_since, *end), oldest) {
                     true => Ok(()),
-                    false => Err((request.key, history.states[request.key][oldest].since, "stale")),
+                    false => Err(Mismatch {
+                        key: request.key,
+                        since: history.states[request.key][oldest].since,
+                        reason: "stale",
+                    }),
                 }
             }
             Err(_) => fault("an error without a cause"),
@@ -126,7 +151,7 @@ impl Checker<'_> {
         end: Moment,
         (key, value): (&'static str, Value),
         is_current: bool,
-    ) -> Result<(), (&'static str, Moment, &'static str)> {
+    ) -> Result<(), Mismatch> {
         let history = self.history;
         let states = &self.history.states[key];
         let mut bounds = self.bounds(request, (key, value), end);
@@ -135,14 +160,14 @@ impl Checker<'_> {
         }
         let (oldest, rule) = bounds.into_iter().max().unwrap_or_default();
         let state = (oldest..=history.newest(key, end)).find(|it| states[*it].value == value);
-        let state = state.ok_or((key, states[oldest].since, rule))?;
-        self.shown.entry((request.node, request.run, key)).or_default().push((end, state));
+        let state = state.ok_or(Mismatch { key, since: states[oldest].since, reason: rule })?;
+        self.shown.entry(Viewer::of(request, key)).or_default().push((end, state));
         Ok(())
     }
 
     fn bounds(&self, request: &Request, answer: (&'static str, Value), end: Moment) -> Vec<Bound> {
         let history = self.history;
-        let key = answer.0;
+        let (key, _) = answer;
         let commit = self.settings.layout.commit();
         let reaches = |from, at| history.reaches((from, at), request.node, request.begin);
         let expired = before(request.begin, self.age_max(request, answer, end));
@@ -152,13 +177,15 @@ impl Checker<'_> {
             if *at > request.begin {
                 continue;
             }
-            if let Some((_, state)) = self.changed_state(other, answer).filter(|it| it.0 == key)
+            if let Some((changed, state)) = self.changed_state(other, answer)
+                && changed == key
                 && reaches(other.node, *at)
             {
                 bounds.push((state, "rule 1 or 5, an acknowledged change is missing"));
             }
             // Rule 1 covers the files of a table that is written through Larder.
-            if let Some((_, value @ Some(length))) = other.shown().iter().find(|it| it.0 == commit)
+            if let Some((_, value @ Some(length))) =
+                other.shown().iter().find(|(shown, _)| *shown == commit)
                 && history.commits[length] == key
                 && !matches!(request.operation, Operation::List(..))
                 && let Some(written) = history.states[commit].iter().find(|it| it.value == *value)
@@ -172,7 +199,9 @@ impl Checker<'_> {
                 bounds.push((1, "rule 4, a file that a commit names is missing"));
             }
         }
-        for (_, node, begin, end) in history.notifications.iter().filter(|it| it.0 == key) {
+        for Notification { node, begin, end, .. } in
+            history.notifications.iter().filter(|it| it.key == key)
+        {
             // A notification does not wait for slow peers.
             let end =
                 if *node == request.node { *end } else { Moment { ms: end.ms + 100, ..*end } };
@@ -180,7 +209,7 @@ impl Checker<'_> {
                 bounds.push((history.newest(key, *begin), "rule 2, a notification had no effect"));
             }
         }
-        let shown = self.shown.get(&(request.node, request.run, key)).into_iter().flatten();
+        let shown = self.shown.get(&Viewer::of(request, key)).into_iter().flatten();
         let shown = shown.filter(|(at, _)| *at < request.begin);
         bounds.extend(shown.map(|(_, state)| (*state, "rule 3, older than an earlier answer")));
         bounds

@@ -4,7 +4,7 @@
 
 use larder_core::{RangeSpec, page::SMALL_FILE_MAX};
 
-use crate::history::{History, Moment, NodeIndex, Operation, Request, StoreRequest};
+use crate::history::{Freeze, History, Moment, NodeIndex, Operation, Request, StoreRequest};
 
 /// How long after a disruption a node may still be catching up.
 pub(crate) const CATCH_UP_MS: u64 = 4_000;
@@ -36,7 +36,7 @@ impl History {
             Operation::CopyFrom(source) => source,
             _ => request.key,
         };
-        let has_timed_out = |(node, at, ms): &(NodeIndex, Moment, u64)| {
+        let has_timed_out = |Freeze { node, at, ms }: &Freeze| {
             *node == request.node
                 && request.begin.ms <= at.ms
                 && *at < end
@@ -105,7 +105,8 @@ impl History {
         let (Operation::List(true, ..), Some((end, _))) = (request.operation, &request.end) else {
             return None;
         };
-        let (_, value) = request.shown().iter().find(|it| it.0 == key && it.1.is_some())?;
+        let (_, value) =
+            request.shown().iter().find(|(shown, value)| *shown == key && value.is_some())?;
         self.states[key][..=self.newest(key, *end)].iter().rposition(|it| it.value == *value)
     }
 

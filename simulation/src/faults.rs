@@ -3,7 +3,11 @@
 
 use larder_core::Freshness;
 
-use crate::{history::NodeIndex, run::Cluster, world::NODES_MAX};
+use crate::{
+    history::{Freeze, NodeIndex},
+    run::Cluster,
+    world::NODES_MAX,
+};
 
 /// In how many of a thousand ticks each kind of fault happens.
 const FAULT_RATE: u64 = 6;
@@ -74,7 +78,7 @@ impl Cluster {
     fn freeze(&self, index: NodeIndex, ms: u64) {
         let mut state = self.world.lock();
         state.nodes[index].frozen_until_ms = state.now.ms + ms;
-        let freeze = (index, state.now, ms);
+        let freeze = Freeze { node: index, at: state.now, ms };
         state.history.freezes.push(freeze);
         for other in 0..NODES_MAX {
             state.disrupt(index, other, ms);

@@ -107,14 +107,33 @@ pub(crate) struct History {
     pub(crate) applied: Vec<StoreRequest>,
     /// The requests that have timed out, and when their senders learned of that.
     pub(crate) failed: Vec<StoreRequest>,
-    /// Each node that was frozen, from when and for how many milliseconds.
-    pub(crate) freezes: Vec<(NodeIndex, Moment, u64)>,
-    /// Each file that the store's notification has expired, on which node, from and until when.
-    pub(crate) notifications: Vec<(&'static str, NodeIndex, Moment, Moment)>,
+    pub(crate) freezes: Vec<Freeze>,
+    pub(crate) notifications: Vec<Notification>,
     /// The file that each value of the commit file names.
     pub(crate) commits: BTreeMap<u64, &'static str>,
     /// Faults and messages, with the key that they concern or an empty one.
     pub(crate) notes: Vec<(Moment, String, String)>,
+}
+
+/// A time during which a node was frozen.
+#[derive(Debug)]
+pub(crate) struct Freeze {
+    pub(crate) node: NodeIndex,
+    /// When the freeze began.
+    pub(crate) at: Moment,
+    /// How many milliseconds the freeze lasted.
+    pub(crate) ms: u64,
+}
+
+/// A notification from the store that has expired a file on one node.
+#[derive(Debug)]
+pub(crate) struct Notification {
+    pub(crate) key: &'static str,
+    pub(crate) node: NodeIndex,
+    /// When the node began to handle the notification.
+    pub(crate) begin: Moment,
+    /// When the node had handled it.
+    pub(crate) end: Moment,
 }
 
 impl History {

@@ -73,7 +73,8 @@ impl Layout {
     }
 
     pub(crate) fn commit(self) -> &'static str {
-        self.files()[COMMIT].0
+        let (key, _) = self.files()[COMMIT];
+        key
     }
 
     /// Returns the commit file, and then the files that it names in turn.
@@ -82,7 +83,8 @@ impl Layout {
     }
 
     pub(crate) fn role(self, key: &str) -> Role {
-        self.files().iter().find(|it| it.0 == key).expect("the workload uses only its keys").1
+        let role = self.files().iter().find(|(file, _)| *file == key).map(|(_, role)| *role);
+        role.expect("the workload uses only its keys")
     }
 
     fn files(self) -> &'static [(&'static str, Role)] {

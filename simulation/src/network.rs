@@ -152,7 +152,8 @@ impl<T: Send + 'static> Connection<T> {
     fn reply(&mut self, result: Result<T>) {
         if let Some(respond) = self.respond.take() {
             let deliver = move |respond: Responder<T>| _ = respond.send(result);
-            transmit(&self.world, self.ends, self.ends.0, respond, deliver);
+            let (requester, _) = self.ends;
+            transmit(&self.world, self.ends, requester, respond, deliver);
         }
     }
 }

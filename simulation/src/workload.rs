@@ -15,7 +15,7 @@ use larder_protocol::wire::{
 };
 
 use crate::{
-    history::{Answer, NodeIndex, Operation, Request, Value},
+    history::{Answer, NodeIndex, Notification, Operation, Request, Value},
     store::{ModelStore, content, version},
     world::{NODES_MAX, World},
 };
@@ -187,7 +187,7 @@ fn notify(world: Arc<World>, node: NodeIndex, name: &'static str) {
         let mut state = world.lock();
         state.note(name, format!("n{node} was notified of {name} at {}", begin.ms));
         let end = state.moment();
-        state.history.notifications.push((name, node, begin, end));
+        state.history.notifications.push(Notification { key: name, node, begin, end });
     });
 }
 

@@ -17,11 +17,18 @@ pub(super) struct Lru {
     capacity: u64,
     used: u64,
     freshness: Freshness,
-    /// The length of each page, and the number of its last use.
-    pages: HashMap<Page, (u64, u64)>,
+    pages: HashMap<Page, CachedPage>,
     by_use: BTreeMap<u64, Page>,
     uses: u64,
     checked: HashMap<Version, Duration>,
+}
+
+/// What the cache knows of a page that it holds.
+#[derive(Debug)]
+struct CachedPage {
+    bytes: u64,
+    /// The number of the page's last use.
+    last_use: u64,
 }
 
 impl Lru {
@@ -45,15 +52,15 @@ impl Lru {
             let page = (version.clone(), index);
             let bytes = PAGE_SIZE.min(length - u64::from(index) * PAGE_SIZE);
             self.uses += 1;
-            match self.pages.insert(page.clone(), (bytes, self.uses)) {
-                Some((_, used)) => _ = self.by_use.remove(&used),
+            match self.pages.insert(page.clone(), CachedPage { bytes, last_use: self.uses }) {
+                Some(known) => _ = self.by_use.remove(&known.last_use),
                 None => (self.used, needs_request) = (self.used + bytes, true),
             }
             self.by_use.insert(self.uses, page);
         }
         while self.used > self.capacity {
             let (_, oldest) = self.by_use.pop_first().expect("a full cache has pages");
-            self.used -= self.pages.remove(&oldest).expect("each use has its page").0;
+            self.used -= self.pages.remove(&oldest).expect("each use has its page").bytes;
         }
         if needs_request {
             self.checked.insert(version.clone(), now);

@@ -98,7 +98,10 @@ impl Timer {
             .map(|((deadline, _), _)| deadline.saturating_sub(self.now()));
         let longest = if self.calls.load(SeqCst) > 0 { BUSY_STEP } else { Duration::MAX };
         self.clock.advance(next.unwrap_or(BUSY_STEP).min(longest));
-        while let Some(due) = sleepers.first_entry().filter(|it| it.key().0 <= self.now()) {
+        while let Some(due) = sleepers.first_entry()
+            && let (deadline, _) = *due.key()
+            && deadline <= self.now()
+        {
             _ = due.remove().send(());
         }
     }
