@@ -88,7 +88,7 @@ impl Kernel {
 
     /// Drops all pages, and the inodes that are not open.
     pub(crate) fn evict(&mut self) {
-        let is_open = |number| self.descriptors.iter().flatten().any(|it| it.0 == number);
+        let is_open = |number| self.descriptors.iter().flatten().any(|(inode, _)| *inode == number);
         for (number, inode) in self.inodes.extract_if(.., |number, _| !is_open(*number)) {
             self.server.caches.evict(number);
             self.server.vfs().forget(number, inode.lookups);
@@ -145,19 +145,20 @@ impl Kernel {
             }
             Call::Close(fd) => {
                 self.descriptors[fd] = None;
-                self.close(open(fd).1).await?;
+                let (_, opened) = open(fd);
+                self.close(opened).await?;
             }
             Call::Write(fd, offset, content) => {
                 self.write(open(fd), offset, &content.bytes()).await?
             }
             Call::Resize(fd, length) => {
-                self.resize(WRITER, open(fd).0, Some(open(fd).1.handle), length).await?;
+                let (inode, opened) = open(fd);
+                self.resize(WRITER, inode, Some(opened.handle), length).await?;
             }
             Call::Sync(fd) => {
+                let (_, opened) = open(fd);
                 self.server
-                    .request(WRITER, async |vfs, request| {
-                        vfs.sync(request, open(fd).1.handle).await
-                    })
+                    .request(WRITER, async |vfs, request| vfs.sync(request, opened.handle).await)
                     .await?
             }
             Call::Read(fd) => return self.read(open(fd)).await,
@@ -402,10 +403,10 @@ impl Kernel {
                 .map(Output::Data);
         }
         self.earlier_lookup = Some(stat);
-        let open =
+        let (inode, opened) =
             self.open(path, OFlags::RDONLY).await.inspect_err(|_| self.earlier_lookup = None)?;
-        let read = self.read(open).await;
-        self.close(open.1).await.and(read)
+        let read = self.read((inode, opened)).await;
+        self.close(opened).await.and(read)
     }
 
     async fn list(&mut self, path: &str) -> Result<Output> {
@@ -435,13 +436,13 @@ impl Kernel {
                 break reply;
             };
             position = *next;
-            for (name, _, stat) in reply?.into_iter().filter(|it| !it.0.starts_with('.')) {
+            for (name, _, stat) in reply?.into_iter().filter(|(name, ..)| !name.starts_with('.')) {
                 self.inodes.entry(stat.inode).or_default().lookups += 1;
                 names.push((name, stat.kind));
             }
         };
         self.server.vfs().release_directory(handle);
-        names.sort_by(|one, other| one.0.cmp(&other.0));
+        names.sort_by(|(one, _), (other, _)| one.cmp(other));
         listed.map(|_| Output::Names(names))
     }
 

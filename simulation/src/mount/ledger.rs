@@ -139,7 +139,7 @@ impl Ledger {
 
     /// Records that a writer outside the cluster has replaced or removed `name`.
     pub(crate) fn on_direct_change(&mut self, name: &str, content: Option<Content>) {
-        self.acknowledged.extend(content.map(|it| it.1));
+        self.acknowledged.extend(content.map(|it| it.seed));
         content.inspect(|it| self.register(*it));
         let old = self.store(name, &content.map(Content::bytes).unwrap_or_default());
         self.released.extend(old);
@@ -158,7 +158,7 @@ impl Ledger {
         outcome: Outcome,
     ) {
         self.nodes[node].drop_target((name, content.is_some()));
-        self.acknowledged.extend(content.filter(|_| outcome == Outcome::Done).map(|it| it.1));
+        self.acknowledged.extend(content.filter(|_| outcome == Outcome::Done).map(|it| it.seed));
     }
 
     /// Records that a program on `node` begins a system call.
@@ -207,7 +207,7 @@ impl Ledger {
                 account.unfinished.push(call);
             }
             (Call::Write(fd, _, content), Outcome::Done) => {
-                account.files.entry(fd).or_default().unsaved.insert(content.1);
+                account.files.entry(fd).or_default().unsaved.insert(content.seed);
             }
             (Call::Sync(fd) | Call::Close(fd), Outcome::Done) => {
                 if let Some(file) = account.files.get_mut(&fd).filter(|it| !it.is_unlinked) {
@@ -227,7 +227,7 @@ impl Ledger {
     }
 
     fn register(&mut self, content: Content) {
-        self.records.insert(Content(RECORD, content.1).bytes(), content.1);
+        self.records.insert(Content::new(RECORD, content.seed).bytes(), content.seed);
     }
 
     fn held_by(&self, name: &str) -> Writes {
@@ -293,7 +293,9 @@ impl RunningCall {
 
     /// Returns whether the call's target has become `name` by the rename of its directory.
     fn has_target(&self, name: &str, replaces: bool) -> bool {
-        let Some((target, _)) = target_of(self.call).filter(|it| it.1 == replaces) else {
+        let Some((target, _)) =
+            target_of(self.call).filter(|(_, is_replaced)| *is_replaced == replaces)
+        else {
             return false;
         };
         let Some((directory, file)) = target.rsplit_once('/') else { return false };

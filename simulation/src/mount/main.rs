@@ -88,8 +88,9 @@ fn main() -> ExitCode {
         println!("no mount namespace, so the staging disk never fills up: {error}");
     }
     if arguments.scripts {
-        let races = scripts::races().into_iter().map(|it| (it.0, try_race(&it.1)));
-        let sequences = scripts::sequences().into_iter().map(|it| (it.0, try_run(&it.1)));
+        let races = scripts::races().into_iter().map(|(name, race)| (name, try_race(&race)));
+        let sequences =
+            scripts::sequences().into_iter().map(|(name, sequence)| (name, try_run(&sequence)));
         let failures = races.chain(sequences).filter_map(|(description, result)| {
             result.err().map(|report| println!("{description}\n{report}\n"))
         });

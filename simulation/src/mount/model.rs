@@ -107,8 +107,8 @@ impl Model {
                 self.files[file].is_edited |= offset.is_some();
                 let data = self.change(file);
                 let start = offset.unwrap_or(data.len());
-                data.resize(data.len().max(start + content.0), 0);
-                data[start..][..content.0].copy_from_slice(&content.bytes());
+                data.resize(data.len().max(start + content.length), 0);
+                data[start..][..content.length].copy_from_slice(&content.bytes());
             }
             Call::Resize(fd, length) => self.resize(self.file_of(fd), length),
             Call::Sync(fd) => self.save(self.file_of(fd)),

@@ -85,7 +85,8 @@ impl Race {
                 let mut smaller = round.clone();
                 let mut calls = calls.clone();
                 calls.remove(call);
-                smaller.writers[index].1 = Writer::Mount(*node, calls);
+                let (_, shortened) = &mut smaller.writers[index];
+                *shortened = Writer::Mount(*node, calls);
                 simpler.push(Some(smaller));
             }
         }
@@ -148,7 +149,7 @@ impl Rounds<'_> {
         if let Some(Fault::CrashBefore(requests) | Fault::CrashAfter(requests)) = round.fault
             && requests % 2 == 0
         {
-            round.writers[1..].iter_mut().for_each(|it| it.0 = Moment::Crash);
+            round.writers[1..].iter_mut().for_each(|(moment, _)| *moment = Moment::Crash);
         }
         round
     }
@@ -235,6 +236,6 @@ impl Rounds<'_> {
     /// Most writes have the same length, so that it does not tell them apart.
     fn content(&self) -> Content {
         let records = if self.random.below(30) == 0 { 1_100 } else { 1 };
-        Content(records * RECORD, self.writes.replace(self.writes.get() + 1))
+        Content::new(records * RECORD, self.writes.replace(self.writes.get() + 1))
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn run(race: &Race) -> Checked {
     cluster.nodes.iter().for_each(|node| node.downtime.set(race.downtime));
     let run = Run { kernels, cluster };
     for (seed, name) in (0..).zip(&FILES[..3]) {
-        run.change_at_store(name, Some(Content(RECORD, seed)));
+        run.change_at_store(name, Some(Content::new(RECORD, seed)));
     }
     let checked = race.rounds.iter().try_for_each(|round| run.round(round));
     checked.and_then(|()| run.finish()).map_err(|reason| run.cluster.report(&reason))
@@ -154,7 +154,7 @@ impl Run {
         for (node, kernel) in self.kernels.iter().enumerate() {
             for name in FILES {
                 let shown = cluster.run(async { kernel.lock().await.call(Call::Cat(name)).await });
-                let stored = cluster.store.get(name).map(|it| Output::Data(it.0));
+                let stored = cluster.store.get(name).map(|(data, _)| Output::Data(data));
                 let shown = shown.map_err(|it| it.kind());
                 let stored = stored.ok_or(ErrorKind::NotFound);
                 if shown != stored {

@@ -29,7 +29,7 @@ pub(crate) fn sequences() -> Vec<(&'static str, Sequence)> {
     let call = |call| Step::Call(call, None);
     let in_outage = |call| Step::Call(call, Some(Fault::Outage(0)));
     let open = |fd, flags| call(Call::Open(fd, "a", flags));
-    let other = Step::AtStore("a", Some(Content(RECORD, 20)));
+    let other = Step::AtStore("a", Some(Content::new(RECORD, 20)));
     let empty = call(Call::Truncate("a", 0));
     let rewrite = [open(0, OFlags::RDWR | OFlags::TRUNC), call(write(0, 10)), other];
     let edit = open(0, OFlags::RDWR);
@@ -59,7 +59,7 @@ pub(crate) fn races() -> Vec<(&'static str, Race)> {
     ];
     let link = vec![Call::Open(0, "a", OFlags::RDWR), Call::Link("a", "b")];
     let open = Call::Open(0, "a", OFlags::RDWR);
-    let long = Call::Write(0, None, Content(2 * RECORD, 10));
+    let long = Call::Write(0, None, Content::new(2 * RECORD, 10));
     let shorten = on(0, vec![open, long, Call::Sync(0), Call::Resize(0, 2 * RECORD)]);
     let crash = Round { fault: Some(Fault::LostReply(0)), ..on(0, vec![Call::Stat("a")]) };
     let mut races = vec![
@@ -80,7 +80,9 @@ pub(crate) fn races() -> Vec<(&'static str, Race)> {
         let mut edit = on(0, vec![open, write(0, 10)]);
         edit.writers.push((Moment::Gate(u64::MAX), Writer::Store("a", None)));
         let mut close = on(0, vec![Call::Close(0)]);
-        close.writers.push((Moment::Gate(gates), Writer::Store("a", Some(Content(RECORD, 20)))));
+        close
+            .writers
+            .push((Moment::Gate(gates), Writer::Store("a", Some(Content::new(RECORD, 20)))));
         races.push(("an edited file is removed, and created again", race([edit, close])));
     }
     for requests in 2..10 {
@@ -93,7 +95,7 @@ pub(crate) fn races() -> Vec<(&'static str, Race)> {
             (
                 "a name is taken during a crash",
                 false,
-                Writer::Store("b", Some(Content(RECORD, 10))),
+                Writer::Store("b", Some(Content::new(RECORD, 10))),
             ),
         ];
         for (description, replaces, rival) in rivals {
@@ -119,7 +121,7 @@ fn append(node: NodeIndex, name: Name) -> Round {
 }
 
 fn write(fd: Fd, seed: u64) -> Call {
-    Call::Write(fd, None, Content(RECORD, seed))
+    Call::Write(fd, None, Content::new(RECORD, seed))
 }
 
 fn rename(from: Name, to: Name, replaces: bool) -> Vec<Call> {

@@ -225,7 +225,7 @@ impl Server {
             let Some(content) = content else { return files.remove(&grant, path).await };
             let request = WriteRequest {
                 path,
-                length: content.0 as u64,
+                length: content.length as u64,
                 body: Box::pin(futures::stream::iter([Ok(content.bytes().into())])),
                 attributes: Default::default(),
                 only_if: None,

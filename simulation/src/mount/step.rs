@@ -50,8 +50,12 @@ pub(crate) enum Call {
 }
 
 /// Random bytes of a length, from a seed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Content(pub(crate) usize, pub(crate) u64);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub(crate) length: usize,
+    /// The seed from which the bytes are generated.
+    pub(crate) seed: u64,
+}
 
 /// What goes wrong during a call. The number counts the store requests, or the kernel's requests
 /// for `LostReply`, that pass first.
@@ -150,9 +154,20 @@ impl Call {
     }
 }
 
+/// Reports list many calls, so a content is shown in a short form.
+impl std::fmt::Debug for Content {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Content").field(&self.length).field(&self.seed).finish()
+    }
+}
+
 impl Content {
+    pub(crate) const fn new(length: usize, seed: u64) -> Self {
+        Self { length, seed }
+    }
+
     pub(crate) fn bytes(self) -> Vec<u8> {
-        Random::seeded(self.1).bytes(self.0)
+        Random::seeded(self.seed).bytes(self.length)
     }
 }
 
@@ -163,7 +178,7 @@ impl Sequence {
         let random = &Random::seeded(!seed);
         sequence.settings.nodes = 2;
         for _ in 0..STEPS / 3 {
-            let content = Content(8 + pick(random, &LENGTHS), random.next());
+            let content = Content::new(8 + pick(random, &LENGTHS), random.next());
             let edit =
                 Step::Edit(pick(random, &FILES[..4]), pick(random, &[None, Some(0)]), content);
             sequence.steps.insert(random.below(sequence.steps.len() as u64) as usize, edit);
@@ -294,12 +309,13 @@ impl Steps<'_> {
     }
 
     fn content(&self) -> Content {
-        Content(pick(self.random, &LENGTHS), self.random.below(1_000))
+        Content::new(pick(self.random, &LENGTHS), self.random.below(1_000))
     }
 
     /// Another writer's data differs from all that came before.
     fn replacement(&self) -> Option<Content> {
-        (self.random.below(3) > 0).then(|| Content(8 + self.content().0, self.random.next()))
+        (self.random.below(3) > 0)
+            .then(|| Content::new(8 + self.content().length, self.random.next()))
     }
 }
 

@@ -219,7 +219,7 @@ impl Connection {
             state.trace.push(line.replace("None", ""));
         }
         if let (Some((change, key)), None) = (what.change(), error) {
-            let data = store.get(key.as_str()).map(|it| it.0);
+            let data = store.get(key.as_str()).map(|(data, _)| data);
             if let Some(changes) = &mut state.changes {
                 changes.push(StoredChange { key: key.to_string(), data: data.clone() });
             }

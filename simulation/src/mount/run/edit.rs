@@ -32,14 +32,14 @@ impl Run {
         other.evict();
         let file = &mut self.model.files[at];
         let start = offset.unwrap_or(file.data.len());
-        file.data.resize(file.data.len().max(start + content.0), 0);
-        file.data[start..][..content.0].copy_from_slice(&content.bytes());
+        file.data.resize(file.data.len().max(start + content.length), 0);
+        file.data[start..][..content.length].copy_from_slice(&content.bytes());
         // A `chmod` that is not saved yet may lose against the edit.
         (file.began_empty, file.mode) = (false, None);
         // A descriptor that has not seen the edit when the file is replaced never will.
         let descriptors = self.model.descriptors.into_iter().enumerate();
         descriptors
-            .filter(|it| it.1.is_some_and(|it| it.file == at))
+            .filter(|(_, descriptor)| descriptor.is_some_and(|it| it.file == at))
             .try_for_each(|(fd, _)| self.call(Call::Read(fd)))
     }
 }

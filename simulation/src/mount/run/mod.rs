@@ -38,7 +38,7 @@ pub(crate) fn run(sequence: &Sequence) -> Checked {
     let mut model = Model { is_shared: cluster.nodes[0].is_shared(), ..Model::default() };
     // A directory without a marker.
     model.names.insert("d".into(), Node::Directory);
-    for (name, content) in [("a", Content(30, 1)), ("d/a", Content(70_000, 2))] {
+    for (name, content) in [("a", Content::new(30, 1)), ("d/a", Content::new(70_000, 2))] {
         cluster.store.set(name, Some(content.bytes()));
         model.replace(name, Some(content.bytes()), Some(MODE));
     }
@@ -151,7 +151,8 @@ impl Run {
             state.plan = None;
             let has_failed = std::mem::take(&mut state.has_failed);
             drop(state);
-            let is_open = |inode| self.kernel.descriptors.iter().flatten().any(|it| it.0 == inode);
+            let is_open =
+                |inode| self.kernel.descriptors.iter().flatten().any(|(open, _)| *open == inode);
             match found {
                 Ok(stat) if has_failed && is_open(stat.inode) => {}
                 Err(error) if has_failed && error.kind() == ErrorKind::Unavailable => {}
@@ -242,7 +243,7 @@ impl Run {
                 let moved = self.model.file_at(to).map(|file| &mut self.model.files[file]);
                 let has_arrived = moved.is_some_and(|file| {
                     file.mode = None;
-                    self.cluster.store.get(to).is_some_and(|it| it.0 == file.data)
+                    self.cluster.store.get(to).is_some_and(|(data, _)| data == file.data)
                 });
                 let rest = if has_arrived {
                     Call::Unlink(from)
@@ -312,8 +313,12 @@ impl Run {
     /// Closes a file that has refused a write. Its name must then show what the store had, unless
     /// a failed close has left a whole file to upload.
     fn give_up(&mut self, file: usize) -> Checked {
-        let name =
-            self.model.names.iter().find(|it| *it.1 == Node::File(file)).map(|it| it.0.clone());
+        let name = self
+            .model
+            .names
+            .iter()
+            .find(|(_, node)| **node == Node::File(file))
+            .map(|(name, _)| name.clone());
         let stored = name.as_ref().and_then(|name| self.cluster.store.get(name));
         for fd in 0..DESCRIPTORS {
             if self.model.descriptors[fd].take_if(|it| it.file == file).is_some() {
@@ -324,13 +329,13 @@ impl Run {
         self.cluster.wait(RETRY_TIME);
         let whole = &self.model.files[file];
         if whole.is_conditional
-            && self.cluster.store.get(&name).is_some_and(|it| it.0 == whole.data)
+            && self.cluster.store.get(&name).is_some_and(|(data, _)| data == whole.data)
         {
             self.model.replace(&name, Some(whole.data.clone()), None);
         } else if stored.as_ref().is_some_and(|(_, status)| status.is_link()) {
             self.model.names.insert(name, Node::Symlink);
         } else {
-            self.model.replace(&name, stored.map(|it| it.0), None);
+            self.model.replace(&name, stored.map(|(data, _)| data), None);
         }
         Ok(())
     }
@@ -358,7 +363,7 @@ impl Run {
         });
         let may_vanish = name
             .rsplit_once('/')
-            .is_some_and(|it| self.cluster.store.get(&format!("{}/", it.0)).is_none());
+            .is_some_and(|(parent, _)| self.cluster.store.get(&format!("{parent}/")).is_none());
         let is_file = self.model.check_parent(name).is_ok()
             && self.model.names.get(name) != Some(&Node::Directory);
         if is_contested || !is_file || (content.is_none() && may_vanish) {
@@ -368,7 +373,7 @@ impl Run {
         let data = content.map(Content::bytes);
         let stays_removed =
             self.model.is_shared && data.is_none() && self.cluster.store.get(name).is_some();
-        let had_bytes = self.cluster.store.get(name).is_some_and(|it| !it.0.is_empty());
+        let had_bytes = self.cluster.store.get(name).is_some_and(|(data, _)| !data.is_empty());
         if is_at_store {
             self.cluster.store.set(name, data.clone());
             let freshness = match self.cluster.store.settings.freshness {

@@ -22,7 +22,7 @@ impl Run {
         {
             self.call(Call::Read(fd))?;
             let file = self.model.file_of(fd);
-            let inode = self.kernel.descriptors[fd].map_or(0, |it| it.0);
+            let inode = self.kernel.descriptors[fd].map_or(0, |(inode, _)| inode);
             inodes.extend((!self.model.files[file].may_return).then_some((file, inode)));
         }
         for (name, node) in
@@ -36,7 +36,12 @@ impl Run {
             }
             self.compare(Call::Stat(name), &Ok(self.model.stat(node)), stat.map(|it| shown(&it)))?;
         }
-        match inodes.iter().all(|one| inodes.iter().all(|it| (it.0 == one.0) == (it.1 == one.1))) {
+        let is_one_to_one = inodes.iter().all(|(file, inode)| {
+            inodes
+                .iter()
+                .all(|(other_file, other_inode)| (other_file == file) == (other_inode == inode))
+        });
+        match is_one_to_one {
             true => Ok(()),
             false => Err(format!("files and inodes do not correspond: {inodes:?}")),
         }
@@ -52,7 +57,7 @@ impl Run {
                 Node::Symlink => TARGET,
                 _ => continue,
             };
-            let stored = self.cluster.store.get(name).map(|it| it.0);
+            let stored = self.cluster.store.get(name).map(|(data, _)| data);
             if stored.as_deref() != Some(expected) {
                 return Err(format!(
                     "the store has {} at {name}, not {}",
@@ -101,7 +106,7 @@ impl Run {
     /// Returns the times of the directories whose marker has one.
     fn directory_times(&mut self) -> Vec<Option<std::time::SystemTime>> {
         let has_time = |key: &String| {
-            let attributes = self.cluster.store.get(key).and_then(|it| it.1.attributes);
+            let attributes = self.cluster.store.get(key).and_then(|(_, status)| status.attributes);
             attributes.is_some_and(|it| PosixMetadata::from_attributes(&it).modified.is_some())
         };
         let markers: Vec<_> = self

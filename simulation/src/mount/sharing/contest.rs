@@ -20,7 +20,7 @@ use crate::{
 
 const OLD: Name = "old";
 const NEW: Name = "new";
-const CONTENT: Content = Content(20, 7);
+const CONTENT: Content = Content::new(20, 7);
 /// Long enough for the nodes to deliver the notifications that their peers have missed.
 const RECOVERY_TIME: Duration = Duration::from_secs(2);
 
@@ -52,7 +52,8 @@ impl Run {
                 cluster.note("    the disruption ends".into());
                 cluster.network.heal();
             };
-            join(interference, end).await.0
+            let (outcome, ()) = join(interference, end).await;
+            outcome
         };
         let (renamed, interfered) = cluster.run(join(renamer.call(rename(OLD, NEW)), disruption));
         cluster.store.lock().schedule = Schedule::default();

@@ -355,7 +355,7 @@ impl Run {
 pub(super) fn calls_to_write(name: Name, content: Content) -> Vec<Call> {
     let open = Call::Open(BRIEF, name, OFlags::CREATE | OFlags::WRONLY | OFlags::TRUNC);
     match content {
-        Content(0, _) => vec![open, Call::Close(BRIEF)],
+        Content { length: 0, .. } => vec![open, Call::Close(BRIEF)],
         _ => vec![open, Call::Write(BRIEF, Some(0), content), Call::Close(BRIEF)],
     }
 }

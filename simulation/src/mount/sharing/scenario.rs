@@ -14,7 +14,7 @@ use crate::{
 
 pub(super) const FILES: [Name; 3] = ["a", "b", "c"];
 /// The few contents that files begin with.
-const HEADERS: [Content; 3] = [Content(0, 0), Content(20, 1), Content(20, 1)];
+const HEADERS: [Content; 3] = [Content::new(0, 0), Content::new(20, 1), Content::new(20, 1)];
 /// Long enough for the kernel to read a file directly.
 const LARGE: usize = 270_000;
 const PHRASES: usize = 12;
@@ -183,7 +183,7 @@ impl Phrases<'_> {
         match self.random.below(100) {
             0..12 => Program::Write(name, pick(self.random, &[HEADERS[1], self.content()])),
             12..34 => Program::Append(name, self.content()),
-            34..42 => Program::Edit(name, Content(10, self.random.below(3))),
+            34..42 => Program::Edit(name, Content::new(10, self.random.below(3))),
             42..46 => Program::Chmod(name, pick(self.random, &[0o600, 0o640])),
             46..50 => Program::Remove(name),
             50..60 => Program::Rename(name, pick(self.random, &FILES)),
@@ -236,7 +236,7 @@ impl Phrases<'_> {
 
     fn content(&self) -> Content {
         let is_large = self.has_large_files && self.random.below(2) == 0;
-        Content(if is_large { LARGE } else { 20 }, self.random.below(3))
+        Content::new(if is_large { LARGE } else { 20 }, self.random.below(3))
     }
 
     fn file(&self) -> Name {

@@ -91,7 +91,7 @@ impl Program {
 impl Action {
     fn draw(random: &Random) -> Self {
         let name = || pick(random, if random.below(5) == 0 { &MARKERS[..] } else { &FILES });
-        let content = Content(pick(random, &[0, 8, 8, 8, 20, 20, 100, 70_000]), random.next());
+        let content = Content::new(pick(random, &[0, 8, 8, 8, 20, 20, 100, 70_000]), random.next());
         let time = Duration::from_millis(pick(random, &[300, 700, 1_100, 1_100, 20_000]));
         let is_heads = random.below(2) == 0;
         let faults = [
@@ -103,7 +103,7 @@ impl Action {
         ];
         match random.below(115) {
             0..25 => Self::Write(name(), content),
-            25..40 => Self::Append(name(), Content(content.0.max(8), content.1)),
+            25..40 => Self::Append(name(), Content::new(content.length.max(8), content.seed)),
             40..52 => Self::Publish { name: name(), content, closes_first: is_heads },
             52..60 => Self::Rename(name(), name()),
             60..68 => Self::Remove(name()),
@@ -119,7 +119,7 @@ impl Action {
             100..103 => Self::Recreate,
             103..107 => Self::Read(name()),
             107..111 => Self::List(pick(random, &["", DIRECTORY])),
-            111..113 => Self::AtStore(name(), Content(12, content.1)),
+            111..113 => Self::AtStore(name(), Content::new(12, content.seed)),
             _ => {
                 let disruption = pick(random, &[Disruption::Freeze(0), Disruption::Isolation(0)]);
                 Self::ReadDuring(disruption, name())

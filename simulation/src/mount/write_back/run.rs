@@ -54,7 +54,7 @@ pub(crate) fn run(program: &Program) -> Checked {
 impl Run {
     fn all(&mut self, program: &Program) -> Checked {
         self.call(Call::MakeDirectory(DIRECTORY))?;
-        self.step(on_first_node(Action::Write(FILES[0], Content(8, 0))))?;
+        self.step(on_first_node(Action::Write(FILES[0], Content::new(8, 0))))?;
         if self.observer.check_stored("").is_ok() {
             return Err("the first close has waited for the store".into());
         }
@@ -216,15 +216,15 @@ impl Run {
 
     /// Writes a file in two pieces, so that it could be torn.
     fn open_and_write(&mut self, name: Name, flag: OFlags, content: Content) -> Checked {
-        let second = Content(content.0, !content.1);
+        let second = Content::new(content.length, !content.seed);
         let data = [content.bytes(), second.bytes()].concat();
         self.observer.change(|it| drop(it.insert(name.into(), data)));
         self.call(Call::Open(0, name, CREATE | flag))?;
-        if content.0 == 0 {
+        if content.length == 0 {
             return Ok(());
         }
         self.call(Call::Write(0, Some(0), content))?;
-        self.call(Call::Write(0, Some(content.0), second))
+        self.call(Call::Write(0, Some(content.length), second))
     }
 
     fn rename(&mut self, from: Name, to: Name) -> Checked {
