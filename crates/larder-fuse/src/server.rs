@@ -69,7 +69,9 @@ impl Filesystem for FuseServer {
         let call = FuseOperation("open").by(request);
         self.executor.run(call, Duration::MAX, work, move |result| match result {
             Ok(opened) => {
-                opened.backing.inspect(|_| executor.count(FuseOperation("passthrough"), "ok"));
+                if opened.backing.is_some() {
+                    executor.count(FuseOperation("passthrough"), "ok");
+                }
                 reply_opened(reply, &opened);
             }
             Err(code) => reply.error(code.errno),

@@ -213,7 +213,9 @@ impl Session {
             |spans| Answer { behind: membership.environment.behind(), ..Answer::new(spans) };
         Some(match message {
             Message::Claim(request) => {
-                request.ticket.inspect(|_| *self.last_used.lock() = now);
+                if request.ticket.is_some() {
+                    *self.last_used.lock() = now;
+                }
                 let conflict = self.arbiter.decide(membership, request).await;
                 // An arbiter that can't reach the store must not look alive.
                 if conflict.is_err() {

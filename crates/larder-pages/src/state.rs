@@ -245,7 +245,9 @@ impl SharedState {
     /// Returns `false` if nothing can be evicted.
     pub(crate) fn evict_one(&self, directory: LaneIndex, incoming: IncomingData) -> bool {
         let candidate = self.catalogue().candidate(directory, incoming);
-        candidate.inspect(|candidate| self.evict(*candidate, Some(directory))).is_some()
+        let Some(candidate) = candidate else { return false };
+        self.evict(candidate, Some(directory));
+        true
     }
 
     /// Evicts exactly one section or small file of `class`, from any directory; the segment

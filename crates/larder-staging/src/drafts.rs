@@ -113,7 +113,9 @@ impl Drafts {
             draft.lock().phase.apply(Event::Displace);
             return self.displaced.lock().push(Arc::clone(draft));
         }
-        known.inspect(|known| self.displace(known));
+        if let Some(known) = known {
+            self.displace(&known);
+        }
         self.insert(draft);
     }
 

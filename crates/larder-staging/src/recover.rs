@@ -127,7 +127,9 @@ impl Drafts {
             let reason = reason_not_to_upload(&record, self.staging.boot_id());
             if let Some(reason) = reason.or(is_relocated.then_some(RELOCATED)) {
                 let local_path = staged.keep_aside(&record.path, reason);
-                record.queued.inspect(|_| self.staging.losses.record(&staged.path, &record.path));
+                if record.queued.is_some() {
+                    self.staging.losses.record(&staged.path, &record.path);
+                }
                 aside.extend(local_path.map(|local_path| FileKeptAside {
                     local_path,
                     staged,

@@ -32,7 +32,9 @@ impl Vfs {
         });
         for draft in drafts.all().into_iter().filter(|it| it.is_queued()) {
             let directory = parent_directory(&draft.path());
-            directory.and_then(|it| self.resumed_permit(&it)).inspect(|it| draft.keep_permit(it));
+            if let Some(permit) = directory.and_then(|it| self.resumed_permit(&it)) {
+                draft.keep_permit(&permit);
+            }
             self.saves.spawn_queued_save(draft);
         }
     }

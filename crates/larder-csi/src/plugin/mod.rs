@@ -68,12 +68,16 @@ impl NodePlugin {
         let service = Arc::new(NodeService { driver_name, publisher: Arc::clone(&publisher) });
         // Probes wait in the listener's queue until the plugin has taken over.
         let mut health = health_listen.map(endpoints::bind_health).transpose()?;
-        let mut sweeper = None;
+        let mut sweeper: Option<tokio::task::JoinHandle<()>> = None;
         let ending = larder_keeper::run_in_plugin(&state, stop, |is_active| {
-            sweeper.take().inspect(tokio::task::JoinHandle::<()>::abort);
+            if let Some(previous) = sweeper.take() {
+                previous.abort();
+            }
             if is_active {
                 socket.listen(&service)?;
-                health.take().map(|listener| spawn_service(endpoints::serve_health(listener)));
+                if let Some(listener) = health.take() {
+                    spawn_service(endpoints::serve_health(listener));
+                }
                 sweeper = Some(spawn_service(Arc::clone(&publisher).report_volumes_in_use()));
             }
             Ok(())

@@ -222,7 +222,9 @@ impl KeyMounts {
             Some(kept) => FuseFrontEnd::adopt(&settings, &point, served, runtime, kept),
             None => FuseFrontEnd::mount(&settings, &point, served, runtime),
         }?;
-        front_end.drafts().inspect(|drafts| backlog.watch(drafts));
+        if let Some(drafts) = front_end.drafts() {
+            backlog.watch(&drafts);
+        }
         let descriptors = front_end.descriptors()?;
         let is_kept = descriptors.is_some();
         let provided_at = filesystem.clock().elapsed();

@@ -122,7 +122,9 @@ impl VolumeControl for Volumes {
     fn release_unused(&self, in_use: VolumesInUse) -> BoxFuture<'_, Result<()>> {
         let mounts = self.mounts.clone();
         Box::pin(unblock(move || {
-            mounts.inspect(|mounts| mounts.release_unused(&in_use.devices));
+            if let Some(mounts) = mounts {
+                mounts.release_unused(&in_use.devices);
+            }
         }))
     }
 }

@@ -165,7 +165,9 @@ impl PendingOpen {
                 is_wanted
             };
             local = Box::pin(filesystem.local().local_file(handle, medium, accepts)).await;
-            local.as_ref().inspect(|_| self.files.inodes.set_exposed(inode, true));
+            if local.is_some() {
+                self.files.inodes.set_exposed(inode, true);
+            }
         }
         let is_passthrough = self.mode.insert(modes.acquire(inode, local)).is_some();
         if is_passthrough {

@@ -72,10 +72,9 @@ impl OpenFiles {
     /// Gives `file` the copy that another reader of its inode has, or else makes one.
     pub(crate) async fn share_copy(&self, file: &OpenFile) -> Result<()> {
         let others = self.table.find(|other| other.inode == file.inode);
-        others
-            .iter()
-            .find_map(|other| other.copy())
-            .inspect(|it| self.set_copy(file, Arc::clone(it)));
+        if let Some(copy) = others.iter().find_map(|other| other.copy()) {
+            self.set_copy(file, copy);
+        }
         self.preserve(file).await.or_else(|it| if is_outdated(&it) { Err(it) } else { Ok(()) })
     }
 

@@ -39,12 +39,16 @@ struct Expiry {
 impl NameIndex {
     pub(super) fn insert(&mut self, inode: u64, path: &Path) {
         let name = self.hasher.hash_one(path);
-        self.by_inode.insert(inode, name).map(|before| self.by_name.remove(&(before, inode)));
+        if let Some(before) = self.by_inode.insert(inode, name) {
+            self.by_name.remove(&(before, inode));
+        }
         self.by_name.insert((name, inode));
     }
 
     pub(super) fn remove(&mut self, inode: u64) {
-        self.by_inode.remove(&inode).map(|name| self.by_name.remove(&(name, inode)));
+        if let Some(name) = self.by_inode.remove(&inode) {
+            self.by_name.remove(&(name, inode));
+        }
         self.expired.remove(&inode);
         self.followed.remove(&inode);
     }

@@ -76,7 +76,9 @@ impl NameLeases {
         let state = LeaseState::Valid(name);
         let applied = term.start + REPLY_MARGIN;
         let expiry = (term.end + REPLY_MARGIN).max(self.remove(inode).unwrap_or_default());
-        self.by_name.get(&name).copied().inspect(|other| _ = self.revoke_inode(*other));
+        if let Some(other) = self.by_name.get(&name).copied() {
+            self.revoke_inode(other);
+        }
         self.by_name.insert(name, inode);
         self.by_inode.insert(inode, Lease { state, applied, expiry, informed: Vec::new() });
         true
@@ -156,7 +158,9 @@ impl NameLeases {
 
     /// Removes the lease of `inode`, and returns its expiry.
     pub(super) fn remove(&mut self, inode: u64) -> Option<Duration> {
-        self.revoke_inode(inode).inspect(|_| drop(self.by_inode.remove(&inode)))
+        let expiry = self.revoke_inode(inode)?;
+        self.by_inode.remove(&inode);
+        Some(expiry)
     }
 
     /// Returns the expiry of the lease, if there is one.

@@ -59,7 +59,9 @@ impl Names {
             Err(error) if is_repeat && error.kind() == ErrorKind::NotFound => Ok(()),
             // It may have been the last entry, and be gone.
             Err(error) if error.is_transient() => {
-                parent_directory(path).inspect(|parent| self.directories.on_removed(parent));
+                if let Some(parent) = parent_directory(path) {
+                    self.directories.on_removed(&parent);
+                }
                 Err(error)
             }
             removed => removed,

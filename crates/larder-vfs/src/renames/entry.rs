@@ -269,7 +269,9 @@ impl Renames {
     fn on_renamed(self: &Arc<Self>, number: u64, from: &EntryLocation<'_>, to: &EntryLocation<'_>) {
         self.handles.open_links.rename(&from.file, &to.file);
         self.names.touch_ctime(number);
-        self.names.inodes.get(number).inspect(|it| self.caches.index_name(number, it));
+        if let Some(inode) = self.names.inodes.get(number) {
+            self.caches.index_name(number, &inode);
+        }
         self.names.directories.on_added(&to.directory);
         self.names.directories.on_removed(&from.directory);
     }

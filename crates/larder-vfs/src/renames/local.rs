@@ -30,9 +30,13 @@ impl Renames {
         draft.check_complete()?;
         if let Some(replaced) = self.attributes_at(to).await {
             draft.inherit_encryption(&replaced);
-            content_type_of(&replaced).inspect(|it| draft.set_content_type(Some(it.clone())));
+            if let Some(content_type) = content_type_of(&replaced) {
+                draft.set_content_type(Some(content_type));
+            }
         }
-        to.drafts.get(&to.file).inspect(|it| draft.inherit_delay(it));
+        if let Some(replaced) = to.drafts.get(&to.file) {
+            draft.inherit_delay(&replaced);
+        }
         self.context.requests.record_moved(current_request(), None);
         let find_replaced = async {
             match self.stored_version_at(to).await? {

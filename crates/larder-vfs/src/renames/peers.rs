@@ -110,7 +110,9 @@ impl Renames {
     async fn switch(self: &Arc<Self>, step: &Rename) {
         // The renamer may not have known of a file that was truncated a moment ago.
         let replaced = self.names.drafts.as_ref().and_then(|it| it.get(&step.to));
-        replaced.filter(|it| it.is_rewrite()).inspect(|it| it.expect_removal());
+        if let Some(rewrite) = replaced.filter(|it| it.is_rewrite()) {
+            rewrite.expect_removal();
+        }
         let is_in_use = step.is_directory() && self.caches.outwait_name(&step.from).await;
         self.open_at(&step.from).iter().for_each(|it| self.versions.apply_change(&it.path));
         join_all(self.drafts_at(&step.from).iter().map(|it| self.switch_draft(it, step))).await;

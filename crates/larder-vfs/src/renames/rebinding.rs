@@ -137,7 +137,9 @@ pub(super) fn move_draft(
     {
         let to = rename.new_path(&path)?;
         drafts.remove(draft);
-        drafts.get(&to).inspect(|replaced| drafts.displace(replaced));
+        if let Some(replaced) = drafts.get(&to) {
+            drafts.displace(&replaced);
+        }
         draft.rename(writer, to, stored, None);
         drafts.insert(draft);
         draft.reopen(writer);

@@ -19,10 +19,12 @@ impl Renames {
         change: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let change = async {
-            change.await.inspect(|_| {
+            let result = change.await;
+            if result.is_ok() {
                 self.detach_file(&location.file);
                 self.handles.open_links.remove_name(&location.file);
-            })
+            }
+            result
         };
         let Some(replaced) = location.drafts.get(&location.file) else { return change.await };
         self.versions.preserve_draft(&replaced).await?;

@@ -57,11 +57,7 @@ impl SavePipeline {
         }
         let is_new_version = saved.is_ok() && draft.stored() != before;
         if is_new_version {
-            self.names
-                .inodes
-                .update_state(draft.number, |state| state.saved = Some(self.context.now()));
-            self.names.write_probe.known.allow(&path);
-            self.names.drafts.as_ref().inspect(|drafts| drafts.reinstate(draft));
+            self.on_new_version(draft, &path);
         }
         if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {
             self.names.record_copy(draft.number, &of, &copy);
@@ -95,6 +91,17 @@ impl SavePipeline {
                 Box::pin(self.check_hides_nothing(&path, began)).await
             }
             saved => saved,
+        }
+    }
+
+    /// Records that an upload of `draft` has created a new version at `path`.
+    fn on_new_version(&self, draft: &Arc<Draft>, path: &Path) {
+        self.names
+            .inodes
+            .update_state(draft.number, |state| state.saved = Some(self.context.now()));
+        self.names.write_probe.known.allow(path);
+        if let Some(drafts) = &self.names.drafts {
+            drafts.reinstate(draft);
         }
     }
 

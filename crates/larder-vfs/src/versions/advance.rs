@@ -98,7 +98,9 @@ impl Versions {
             this.caches.count_move(number);
             draft.rebase(base, this.handles.files.stored_file(handle), stat).await?;
             if draft.stored() == Some(version) {
-                this.names.drafts.as_ref().inspect(|it| it.reinstate(&draft));
+                if let Some(drafts) = &this.names.drafts {
+                    drafts.reinstate(&draft);
+                }
                 this.on_followed(number);
                 // After a failure, reads go to the store.
                 if has_small_base(&draft) {

@@ -51,7 +51,9 @@ impl Versions {
             if let Some(draft) = self.revalidated_draft(drafts, path).await? {
                 return self.hold(&draft).ok_or_else(|| Error::stale("the draft has ended"));
             }
-            drafts.get_retired(path).inspect(|draft| self.release_inode(draft));
+            if let Some(retired) = drafts.get_retired(path) {
+                self.release_inode(&retired);
+            }
             self.names.write_probe.check(path).await?;
             let start = self.handles.files.changes.settled(path).await;
             let (mut status, handle) = self.namespace.open_current(path).await?;

@@ -71,7 +71,9 @@ impl Versions {
         };
         if taken.is_none() {
             if !has_refused {
-                self.handles.files.io_modes.backing(number).inspect(|it| it.record_refusal());
+                if let Some(backing) = self.handles.files.io_modes.backing(number) {
+                    backing.record_refusal();
+                }
                 self.wait_for_release(number, CHECKS_MAX).await;
             }
             if self.is_read_directly(number).await {
@@ -102,7 +104,9 @@ impl Versions {
         let linked = is_exclusive().then(|| Arc::clone(&file))?;
         let staged = unblock(move || staging.link(&linked)).await.ok()?.ok()?;
         for pause in (0..CHECKS_MAX).map(Duration::from_millis) {
-            modes.backing(number).inspect(|it| it.unpin());
+            if let Some(backing) = modes.backing(number) {
+                backing.unpin();
+            }
             let cache = Arc::clone(filesystem);
             let cached = Arc::clone(&file);
             if unblock(move || cache.give_up_local_file(&cached)).await.ok()?.ok()? {

@@ -197,8 +197,9 @@ impl LaneQueues {
     /// Moves one prefetched or loaded entry to the main area, and returns whether there was one.
     fn release_oldest_load(&mut self, nodes: &mut QueueNodes) -> bool {
         let oldest = [self.lists.prefetched.oldest, self.lists.loaded.oldest];
-        let oldest = oldest.into_iter().find(|at| *at != NONE);
-        oldest.inspect(|at| self.lists.requeue(nodes, *at, QueueKind::Probation)).is_some()
+        let Some(oldest) = oldest.into_iter().find(|at| *at != NONE) else { return false };
+        self.lists.requeue(nodes, oldest, QueueKind::Probation);
+        true
     }
 
     fn next_of_main(&self) -> u32 {
