@@ -69,7 +69,9 @@ impl Cluster {
                     let step = self.world.pick(&[-3_600_000, -30_000, -900, 900, 30_000]);
                     let machine = &mut self.machines[index];
                     machine.skew_ms += step;
-                    machine.node.as_ref().inspect(|node| node.clock.step_wall(step));
+                    if let Some(node) = &machine.node {
+                        node.clock.step_wall(step);
+                    }
                 }
             }
         }

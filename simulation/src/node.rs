@@ -160,7 +160,9 @@ fn close_gate(runtime: &Runtime, previous: Option<&mpsc::Sender<()>>) -> mpsc::S
         _ = arrive.send(());
         _ = opened.recv();
     });
-    previous.inspect(|gate| _ = gate.send(()));
+    if let Some(gate) = previous {
+        _ = gate.send(());
+    }
     arrived.recv_timeout(Duration::from_secs(60)).expect("blocking work needs no other thread");
     gate
 }

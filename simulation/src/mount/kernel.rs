@@ -117,7 +117,9 @@ impl Kernel {
         }
         let sent = caches.version();
         let call = async |vfs: &Arc<Vfs>, request| vfs.stat(request, inode, is_open).await;
-        self.server.request(WRITER, call).await.inspect(|it| caches.insert_attributes(*it, sent))
+        let stat = self.server.request(WRITER, call).await?;
+        caches.insert_attributes(stat, sent);
+        Ok(stat)
     }
 
     async fn look_up(&mut self, name: &EntryName) -> Result<Stat> {

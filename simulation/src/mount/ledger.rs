@@ -140,14 +140,18 @@ impl Ledger {
     /// Records that a writer outside the cluster has replaced or removed `name`.
     pub(crate) fn on_direct_change(&mut self, name: &str, content: Option<Content>) {
         self.acknowledged.extend(content.map(|it| it.seed));
-        content.inspect(|it| self.register(*it));
+        if let Some(content) = content {
+            self.register(content);
+        }
         let old = self.store(name, &content.map(Content::bytes).unwrap_or_default());
         self.released.extend(old);
     }
 
     /// Records that the client of `node` begins to replace or remove `name`.
     pub(crate) fn begin_request(&mut self, node: NodeIndex, name: Name, content: Option<Content>) {
-        content.inspect(|it| self.register(*it));
+        if let Some(content) = content {
+            self.register(content);
+        }
         self.nodes[node].targets.push((name, content.is_some()));
     }
 
@@ -182,7 +186,9 @@ impl Ledger {
     pub(crate) fn end_call(&mut self, node: NodeIndex, call: Call, outcome: Outcome) {
         let account = &mut self.nodes[node];
         let ended = account.call.take().expect("only a call that has begun ends");
-        target_of(call).inspect(|it| account.drop_target(*it));
+        if let Some(target) = target_of(call) {
+            account.drop_target(target);
+        }
         if outcome != Outcome::Refused {
             self.released.append(&mut account.doomed);
             account.follow_target(call);

@@ -51,7 +51,9 @@ impl Interests {
             let mut state = self.lock();
             let mut requests = state.lease_requests(needs, self.clock.since_boot())?;
             let agreed = state.agreed().map(|(_, declarations)| declarations);
-            agreed.inspect(|it| state.add_questions(&mut requests, &touched, *it));
+            if let Some(declarations) = agreed {
+                state.add_questions(&mut requests, &touched, declarations);
+            }
             (requests, agreed)
         };
         let replies = self.send(mount, &requests).await?;

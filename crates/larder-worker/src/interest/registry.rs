@@ -79,7 +79,9 @@ impl Registry {
         }
         let members = declaration.members;
         let known = self.declared.insert(id.node, Declared { id, members, previous_instance });
-        members.inspect(|members| self.count(*members, id, 1));
+        if let Some(members) = members {
+            self.count(members, id, 1);
+        }
         for (topic, lease) in &declaration.holds {
             self.put(*topic, Entry::lease(id.node, now.saturating_add(*lease), 0));
         }
@@ -90,7 +92,9 @@ impl Registry {
     pub(super) fn retain(&mut self, members: &HashSet<WorkerId>) {
         let gone: Vec<_> = self.declared.extract_if(|node, _| !members.contains(node)).collect();
         for (_, Declared { id, members, .. }) in gone {
-            members.inspect(|members| self.count(*members, id, -1));
+            if let Some(members) = members {
+                self.count(members, id, -1);
+            }
             self.remove_entries(|entry| entry.node == id.node);
         }
     }

@@ -206,7 +206,9 @@ impl Invalidator {
                 self.put_entry(path, MetadataEntry::new(state, UnixMillis(0), false));
             }
             None => {
-                state.status().inspect(|status| self.rules.restore_pin(mount, path, status));
+                if let Some(status) = state.status() {
+                    self.rules.restore_pin(mount, path, status);
+                }
                 let entry = MetadataEntry::new(state, sent.millis(), is_leaf == Some(true));
                 self.metadata.insert_metadata(path, entry);
                 self.sweeper.sweep_if_due();

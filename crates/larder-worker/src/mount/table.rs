@@ -71,7 +71,9 @@ impl WorkerMounts {
     /// Removes a mount. Requests that already hold it finish.
     pub(crate) fn remove(&self, name: &MountName) {
         let removed = self.by_name.write().remove(name);
-        removed.inspect(|mount| mount.retire());
+        if let Some(mount) = removed {
+            mount.retire();
+        }
     }
 
     pub(crate) fn get(&self, name: &MountName) -> Result<Arc<Mount>> {

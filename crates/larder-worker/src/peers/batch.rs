@@ -130,7 +130,9 @@ impl CallBatcher {
         call: PeerCall,
     ) -> Option<Result<PeerAnswer>> {
         // Another task sends the combined request, so it can't record the peer for this one.
-        peers.address(node).inspect(|address| note_peer(address));
+        if let Some(address) = peers.address(node) {
+            note_peer(&address);
+        }
         let (sender, answer) = oneshot::channel();
         let is_first = {
             let mut all = self.waiting.lock();

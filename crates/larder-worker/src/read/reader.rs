@@ -179,11 +179,15 @@ impl Reader {
             let outcome = classify(CacheOutcome::Hit, bytes, store_bytes);
             mount.counters.record_read(outcome);
             mount.counters.record_bytes(bytes, store_bytes);
-            observer.inspect(|it| it.observe(outcome, bytes, store_bytes));
+            if let Some(observer) = observer {
+                observer.observe(outcome, bytes, store_bytes);
+            }
         }
         mount.counters.record_hits(hits);
         mount.counters.record_bytes(hit_bytes, 0);
-        observer.inspect(|it| it.observe_hits(hits, hit_bytes));
+        if let Some(observer) = observer {
+            observer.observe_hits(hits, hit_bytes);
+        }
     }
 
     /// Exposes a fully cached version as a single local file to clients on this machine.

@@ -132,7 +132,10 @@ impl Planner {
         let directory = self.directories.get_mut(prefix)?;
         let page =
             directory.record_use(index, usage, may_bet, at).then(|| directory.page(prefix, index));
-        page.inspect(|_| self.book(prefix, -PAGE_PRICE))
+        if page.is_some() {
+            self.book(prefix, -PAGE_PRICE);
+        }
+        page
     }
 
     /// Records that a file's data had to be fetched, so that fresh metadata has saved no request.
@@ -178,7 +181,9 @@ impl Planner {
             }
         };
         self.ranges -= directory.ranges.len();
-        index.inspect(|index| directory.replace_range(*index, last, at.now.saturating_sub(age)));
+        if let Some(index) = index {
+            directory.replace_range(index, last, at.now.saturating_sub(age));
+        }
         self.ranges += directory.ranges.len();
         if !age.is_zero() {
             // Another node has paid for it.

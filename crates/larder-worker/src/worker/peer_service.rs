@@ -212,12 +212,16 @@ impl Worker {
         let notifier = &self.publisher.notifier;
         Some(match operation {
             PeerOperation::CatchUp { node, age } => {
-                self.router.cluster().inspect(|peers| peers.record_contact(*node));
+                if let Some(peers) = self.router.cluster() {
+                    peers.record_contact(*node);
+                }
                 Ok(PeerResponse::Changed(notifier.recent_changes(*age)))
             }
             PeerOperation::Declare(declaration) => {
-                if self.interests.on_declaration(declaration) {
-                    declaration.late_by.inspect(|age| notifier.repeat(declaration.id.node, *age));
+                if self.interests.on_declaration(declaration)
+                    && let Some(age) = declaration.late_by
+                {
+                    notifier.repeat(declaration.id.node, age);
                 }
                 Ok(PeerResponse::Ack)
             }

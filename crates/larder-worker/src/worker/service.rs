@@ -91,7 +91,9 @@ impl MetadataService for Worker {
         self.catch_up.wait().await;
         let path = (!request.now).then(|| request.path.clone());
         let reply = self.stats.handle_stat(request).await?;
-        path.inspect(|path| self.record_metadata(path, reply.outcome, reply.age));
+        if let Some(path) = path {
+            self.record_metadata(&path, reply.outcome, reply.age);
+        }
         Ok(reply)
     }
 
@@ -99,7 +101,10 @@ impl MetadataService for Worker {
         self.catch_up.wait().await;
         let path = request.path.clone();
         let reply = self.leaves.handle_leaf(request).await?;
-        Ok(reply.inspect(|it| self.record_metadata(&path, it.outcome, it.age)))
+        if let Some(leaf) = &reply {
+            self.record_metadata(&path, leaf.outcome, leaf.age);
+        }
+        Ok(reply)
     }
 
     async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {

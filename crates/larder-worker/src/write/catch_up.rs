@@ -82,7 +82,9 @@ impl CatchUp {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.tick();
-            self.router.cluster().inspect(|peers| self.publisher.notifier.start_redelivery(peers));
+            if let Some(peers) = self.router.cluster() {
+                self.publisher.notifier.start_redelivery(peers);
+            }
             self.clock.tick(TICK).await;
         }
     }

@@ -182,6 +182,7 @@ async fn update_attributes(
     }
     let over = WritePrecondition::IfVersion(&cached.status.version);
     let store = mount.storage.foreground();
-    let copied = store.copy(&path.key, &path.key, attributes.as_ref(), over).await;
-    copied.inspect(|copied| cached.link((mount, path), copied))
+    let copied = store.copy(&path.key, &path.key, attributes.as_ref(), over).await?;
+    cached.link((mount, path), &copied);
+    Ok(copied)
 }
