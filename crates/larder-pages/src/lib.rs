@@ -5,7 +5,8 @@
 //!
 //! A reader looks up a byte range and gets extents (the location and checksums of cached bytes) and
 //! gaps. New pages enter through a bounded queue. Fill threads evict just enough to make space and
-//! then write the pages. Readers never wait for these threads.
+//! then write the pages. Readers never wait for these threads: if the queue is full, the page is
+//! not cached. A load has no reader, and runs at the disk's pace.
 //!
 //! Pages are never synced individually, because everything in the cache can be fetched again. Bytes
 //! that did not reach the disk fail their checksum and count as a miss.

@@ -2,8 +2,10 @@
 //! Local staging for data that has not reached its store yet.
 //!
 //! Unlike the cache, this crate holds data that the store does not have: files written through the
-//! FUSE mount, and multipart upload parts for stores without multipart support. It sits below the
-//! front ends, which translate requests and responses; this crate decides what may be uploaded.
+//! FUSE mount, and multipart upload parts for stores without multipart support. That data is in
+//! `STATE/staging` and `STATE/uploads`, and is bound to the store location that it was written for:
+//! a mount name that is pointed elsewhere does not inherit it. The crate sits below the front ends,
+//! which translate requests and responses; this crate decides what may be uploaded.
 //!
 //! **Invariant**: only data that was closed, synced, completed or recalled by another node becomes
 //! an object. After a crash, all other data is kept aside and reported, and never replaces an

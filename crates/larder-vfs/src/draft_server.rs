@@ -1,6 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells other nodes about this mount's drafts, reads those for them, and saves them on request.
+//! Tells other nodes about this mount's drafts, and reads or saves a draft at their request.
 //! `versions/peer_drafts` is the other side.
+//!
+//! Such a save is an exception to the rule that only finished writes reach a store. The file is
+//! still open here, but its appends and edits are saved when another node reads the file. A new
+//! file is saved when another node is about to change it.
 //!
 //! Locking: each mutex is held only for a lookup or an update.
 

@@ -4,6 +4,10 @@
 //! **Invariant**: a queued draft changes only by appends. Any other write first waits for its
 //! upload. So its record can call it complete throughout, and the next process queues it again.
 //!
+//! Write-back is an exception to two rules. A change is acknowledged before the store has it, so
+//! every other front end, mount and node first *recalls* the queued changes that it touches. And an
+//! append to a queued file may reach the store before the file is closed again.
+//!
 //! A queued upload replaces only the version that its draft was based on, like a `late` one.
 //!
 //! | module | responsibility |

@@ -1,5 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The coordinator of a node in a cluster. It claims every change.
+//!
+//! The mounts of a cluster give a name to a file or to a directory, not to both. A claim on the
+//! name ensures this, together with a check before each save (`is_hidden`). The claim and the check
+//! do not cover the upload itself, or nodes that stay cut off.
 
 use std::{fmt::Debug, sync::Arc};
 

@@ -12,6 +12,9 @@
 //!
 //! A backing file can't be exchanged, so a writer has to share it (`versions/takeover`).
 //!
+//! The kernel checks no checksums, so the whole file is verified when it is opened. A verification
+//! is trusted for ten minutes, and for as long as the file stays open (`docs/guarantees.md`).
+//!
 //! Locking: one mutex guards the table of open inodes. It is held for a single lookup or update,
 //! while a backing file is registered with the kernel, and while an inode becomes a draft.
 

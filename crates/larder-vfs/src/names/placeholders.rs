@@ -4,6 +4,8 @@
 //! Rust's `object_store` writes such a file before it links or renames it, and counts up while the
 //! name exists. If two machines got the same name, the loser would remove the winner's file, or
 //! commit it as its own. The placeholder is an empty object that carries the draft's id.
+//!
+//! A placeholder is an exception to the rule that only finished writes reach a store.
 
 use larder_core::{ErrorKind, Path, Result};
 use larder_staging::Draft;

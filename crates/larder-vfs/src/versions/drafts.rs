@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Starts, retires and abandons drafts.
 //!
-//! The programs that have an inode open for reading switch to its draft too, and keep it until they
-//! close it. If the kernel reads the inode directly, the draft uses that file (`takeover`).
+//! A file on the mount is one inode, which a writer turns into a draft. The programs that have the
+//! inode open for reading switch to the draft too, and keep the draft until they close the file. If
+//! the kernel reads the inode directly, the draft uses the backing file (`takeover`).
 
 use std::sync::Arc;
 

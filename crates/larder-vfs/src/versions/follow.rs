@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Moves an inode to a later version of its file.
 //!
+//! An edit on another node keeps the inode, and a replacement gets a new inode. The lineage that an
+//! upload records tells the two apart.
+//!
 //! | call | follows |
 //! |---|---|
 //! | a lookup, `stat`, read or write | an append or an edit |

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lets a program write to a file that the kernel reads directly for others.
 //!
-//! The kernel can't be redirected from a backing file. So the cache gives that file up, and it
-//! becomes the draft's staged file, in which the readers see each write. Writes still pass through
-//! this process, except those to a mapping (`larder-staging/src/backing.rs`).
+//! The kernel can't be redirected from a backing file. Cached pages are immutable, so the backing
+//! file leaves the cache before the first write. It becomes the draft's staged file, in which the
+//! readers see each write. Writes still pass through this process, except those to a mapping
+//! (`larder-staging/src/backing.rs`).
 
 use std::{fs::File, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 

@@ -13,8 +13,9 @@
 //! no answer from a registrar withdraws its declaration.
 //!
 //! A registrar remembers when each topic last changed, so a node may register after the store has
-//! answered. A frequent writer gets a *token* for a directory above its files that has no holder,
-//! which spares the registrar of a mount's root one request for each write.
+//! answered. An answer that no lease covers is cached as expired. A frequent writer gets a *token*
+//! for a directory above its files that has no holder, which spares the registrar of a mount's root
+//! one request for each write.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -1,5 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The table of in-flight fetches. Each page of a file version is covered by at most one fetch.
+//!
+//! One lock guards the table, and a fetch leaves the table only when the next reader can find its
+//! pages. A page in flight is thus fetched once. The store may still see a second request: the
+//! store layer may hedge a late request, and a tree load that starts together with a read may
+//! repeat the read's GET.
 
 use std::{collections::HashMap, sync::Arc};
 

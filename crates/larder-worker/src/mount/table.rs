@@ -1,5 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The worker's mount table.
+//!
+//! Cached metadata is bound to a store location, so a mount name that is pointed elsewhere does not
+//! inherit the metadata.
 
 use std::{
     collections::{BTreeMap, HashMap},
