@@ -44,7 +44,8 @@ const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(1);
 const HANDOVER_WAIT_STEP: Duration = Duration::from_millis(10);
 /// How long a handover then waits for all requests in progress, while new ones wait too.
 const DRAIN_WAIT_MAX: Duration = Duration::from_millis(100);
-/// The same limit if the kernel cannot resend the rest. It allows for the upload of a large file.
+/// How long a handover waits for the requests in progress if the kernel cannot resend them. The
+/// limit allows for the upload of a large file.
 pub const DRAIN_WAIT_WITHOUT_RESEND_MAX: Duration = Duration::from_secs(3_600);
 /// How long an unmount waits for the mount to become idle.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The last resort against a server that hangs while it exits.
 //!
-//! A process releases its descriptors only after it has flushed them all. One that waits for its
-//! own mount therefore keeps the FUSE device and its connection to the keeper, and only aborting
+//! A process releases its descriptors only after it has flushed them all. A process that waits for
+//! its own mount therefore keeps the FUSE device and its connection to the keeper. Only aborting
 //! the mount's connection ends the wait.
 
 use std::{

@@ -127,7 +127,8 @@ fn lock(directory: &SocketDirectory, role: Role) -> io::Result<(File, Holdings)>
 impl Keeper {
     /// Becomes the keeper of `state`.
     ///
-    /// Fails with `AlreadyExists` if it has a keeper that one of this role does not replace.
+    /// Fails with `AlreadyExists` if `state` has a keeper already, and a keeper with this `role`
+    /// does not replace it.
     pub fn start(state: &Path, role: Role) -> Result<Self> {
         Self::open(state, role).map_err(|error| failure(state, &error))
     }

@@ -81,7 +81,7 @@ impl Environment {
         Behind::Nodes(self.host.nodes_behind())
     }
 
-    /// Expires the cache, unless that was done for each of `notices`.
+    /// Expires the cache, unless this node has already heeded all of `notices`.
     pub(crate) async fn heed(&self, mut notices: Vec<Notice>) {
         notices.retain(|notice| !self.heeded.lock().contains(*notice));
         if !notices.is_empty() {

@@ -107,7 +107,8 @@ impl MountLocks {
         }
     }
 
-    /// Returns whether `target` belongs to the register of `session`, if that has one.
+    /// Returns whether `target` belongs to the register of `session`, if the session has a
+    /// register.
     pub fn is_session_of(&self, session: &Session, target: &LockTarget) -> bool {
         session.domain().is_none_or(|it| *it == self.domain_of(target))
     }

@@ -2,9 +2,10 @@
 //! Tells the next holder of a lock that its cache may lack the work of an earlier holder. No I/O.
 //!
 //! A lock file guards other files, whose changes reach the other nodes as notifications. A node
-//! knows which peers have not acknowledged those, and its session names them whenever it gives up
-//! claims: to the arbiter, or in the register when it leaves. Each of those peers then has a
-//! *notice*, which comes with its next grants. An evicted session can't say, so all nodes get one.
+//! knows which peers have not acknowledged these notifications. Its session names those peers
+//! whenever it gives up claims: to the arbiter, or in the register when the session leaves. Each of
+//! those peers then has a *notice*, which comes with its next grants. An evicted session can't name
+//! any peers, so all nodes get a notice.
 //!
 //! A node expires its cached metadata once for each notice, before its program gets the lock.
 

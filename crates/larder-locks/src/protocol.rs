@@ -204,7 +204,8 @@ pub(crate) enum NodeMessage {
     /// Tells of the register at `root`. The reply is a [`SurveyReply`].
     Survey { root: String, known: KnownRoots },
     /// From a node that has no access to the register at `root`. The reply has the files that the
-    /// sessions there have locked, but for the sender's own, or is `null` if that is not known yet.
+    /// sessions in that register have locked, except for the sender's own session. It is `null` if
+    /// these files are not known yet.
     Locked { root: String, own_session: u64 },
     /// The reply has the locks and claims that the node holds or waits for.
     List,

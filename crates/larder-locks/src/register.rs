@@ -2,9 +2,9 @@
 //! The register: one object that lists the sessions of a store, and is changed by conditional
 //! writes only.
 //!
-//! A session that reads itself there, unsuspected, has a lease. One that does not answer is marked
-//! as suspected. It may clear the mark, and is evicted if it has not done so when its last lease
-//! must be over. An evicted session never returns.
+//! A session has a lease if it finds itself in the register and is not suspected. A session that
+//! does not answer is marked as suspected, and may clear the mark. If the mark is still there when
+//! the session's last lease must be over, the session is evicted. An evicted session never returns.
 //!
 //! A register that is absent may have been deleted while its sessions had locks. So a new one
 //! begins with a *placeholder* in the arbiter's place, and nothing is granted while those sessions
@@ -270,9 +270,10 @@ impl Membership {
         !members.contains(&PLACEHOLDER) && join_all(pings).await.iter().any(Result::is_ok)
     }
 
-    /// Sends a message to a session. Returns `None` if that has left or was evicted.
+    /// Sends a message to a session. Returns `None` if the session has left or was evicted.
     ///
-    /// Fails if it does not know the answer yet, or does not respond. It is then suspected.
+    /// Fails if the session does not know the answer yet, or does not respond. The session is then
+    /// suspected.
     pub(crate) async fn ask(
         self: &Arc<Self>,
         to: Member,

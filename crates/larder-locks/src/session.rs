@@ -33,7 +33,7 @@ const RENEWAL_AGE: Duration = Duration::from_secs(3);
 const USABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// A session without locks ends after this long without use.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// How long a request goes on without an answer. An eviction takes half of that.
+/// How long a request goes on without an answer. An eviction takes half of this time.
 pub(crate) const DOUBT_MAX: Duration = Duration::from_secs(50);
 /// The pause between two attempts is an eighth of the time waited, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(5);

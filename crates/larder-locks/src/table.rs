@@ -34,7 +34,7 @@ pub struct Lock {
     pub inode: u64,
     /// The handle through which it was taken.
     pub handle: u64,
-    /// The process that took it, or zero if that is not known.
+    /// The process that took the lock, or zero if the process is not known.
     pub process: u32,
     /// The process that has opened its handle.
     pub opener: u32,

@@ -7,7 +7,7 @@
 //!
 //! If the cache is on another file system, the hard link stays there, and the staging directory has
 //! a symbolic link to it. The cache stays disposable: such a draft is never queued, so its `close`
-//! succeeds only once the store has it, and it is copied if it is kept aside.
+//! succeeds only once the store has the file. If the draft is kept aside, its data is copied.
 
 use std::{
     fs::{self, File},

@@ -11,8 +11,8 @@ use larder_core::{Error, Result, unblock};
 use crate::staging::{CHUNK, StagedFile};
 
 impl StagedFile {
-    /// Streams `range` on demand. `after_read` is called with the end of each chunk once that has
-    /// been read. If it fails, the stream fails instead of yielding the chunk.
+    /// Streams `range` on demand. `after_read` is called with the end of each chunk once the chunk
+    /// has been read. If `after_read` fails, the stream fails instead of yielding the chunk.
     pub(crate) fn body(
         self: &Arc<Self>,
         range: Range<u64>,

@@ -125,7 +125,7 @@ impl Draft {
     /// Takes the file that another client has created as the base, and returns whether it could.
     async fn continue_existing(&self) -> Result<bool> {
         let may_merge = self.has_own_data() && self.may_merge(&self.lock());
-        // That client may have created an empty file only to lock it, or to append to it.
+        // The other client may have created an empty file only for a lock or an append.
         let accepts_empty = Fence::current().is_some() || self.lock().edits.appended > 0;
         if !may_merge && !accepts_empty {
             return Ok(false);

@@ -38,9 +38,9 @@ impl Draft {
 }
 
 impl DraftState {
-    /// Returns whether a change was refused among others that no program has closed or synced. A
-    /// refusal alone leaves the previous content, which is whole. A removed file has no record of
-    /// that, and may still be written to its hard links.
+    /// Returns whether a change was refused among other changes that no program has closed or
+    /// synced. A refusal alone leaves the previous content, which is whole. A removed file has no
+    /// record of whether it is complete, and may still be written to its hard links.
     pub(crate) fn is_incomplete(&self) -> bool {
         let is_partial = self.recorded == Some(Completeness::Part) || !self.phase.is_linked();
         self.refusal.is_some() && is_partial && !self.bytes.are_saved()

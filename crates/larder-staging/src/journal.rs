@@ -76,7 +76,7 @@ impl Staging {
                 continue;
             }
             match fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok()) {
-                // It waits until its mount points to the same store again.
+                // The rename waits until its mount points to the same store again.
                 Some(DirectoryRename { location: Some(own), from, .. })
                     if self.location_of(&from).is_some_and(|it| it != own) => {}
                 Some(rename) => unfinished.push((RenameJournal(path), rename)),

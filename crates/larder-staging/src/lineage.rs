@@ -2,9 +2,9 @@
 //! Tells a file that was changed in place from one that was replaced.
 //!
 //! A store sees a new version either way. So the upload of an edit records its *lineage* in the
-//! metadata `larderedit`. A checksum ties that to the object's name and modification time, because
-//! copies and other writers keep metadata that they don't know. A version without a valid record
-//! is the start of a lineage.
+//! metadata `larderedit`. A checksum ties the record to the object's name and modification time,
+//! because copies and other writers keep metadata that they don't know. A version without a valid
+//! record is the start of a lineage.
 //!
 //! Files that begin with equal content have the same start. They differ in their [`identity`], if
 //! a mount has created them, and in any case from their first edit on, which draws a *branch*.
@@ -60,7 +60,7 @@ pub(crate) struct EditLog {
     pub(crate) seed: u64,
     /// When it was last truncated to zero.
     pub(crate) emptied: u64,
-    /// The time of that, unless a previous process did it.
+    /// The time of the last truncation to zero, unless it happened in a previous process.
     pub(crate) emptied_at: Option<SystemTime>,
     /// When an `O_TRUNC` writer last asked for an unconditional upload.
     pub(crate) overwritten: u64,
@@ -83,7 +83,7 @@ pub(crate) struct EditLog {
     pub(crate) inherited_length: u64,
     /// The changes since the base.
     pub(crate) unsaved: ChangeSet,
-    /// The changes since the last upload began, unless that is known to have succeeded.
+    /// The changes since the last upload began, unless that upload is known to have succeeded.
     pub(crate) unsent: Option<ChangeSet>,
     /// The lengths of the uploads of `unsaved` that may have reached the store, in order.
     pub(crate) doubts: Vec<u64>,

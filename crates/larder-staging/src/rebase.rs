@@ -125,10 +125,10 @@ impl Draft {
         self.is_abandoned() || matches!(self.claim.get(), ClaimState::Lost | ClaimState::LostEmpty)
     }
 
-    /// Makes a draft that was set aside or interrupted read `next`, and returns whether its data
-    /// has changed. Only the latter can be saved again.
+    /// Makes a draft that was set aside or interrupted read `next`, and returns whether the draft's
+    /// data has changed. Only an interrupted draft can be saved again.
     ///
-    /// Fails if the kernel reads it directly.
+    /// Fails if the kernel reads the draft directly.
     pub async fn read_stored(&self, next: StoredFile, stat: StatFields) -> Result<bool> {
         let _lock = self.operation_lock.lock().await;
         if self.backing_number().is_some() {

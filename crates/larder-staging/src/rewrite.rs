@@ -46,8 +46,8 @@ impl Draft {
         state.stored.is_none() && state.recorded == Some(Completeness::Part)
     }
 
-    /// Takes the encryption of the file that the draft is renamed over, if that is stronger.
-    /// Returns whether it was.
+    /// Takes the encryption of the file that the draft is renamed over, if that encryption is
+    /// stronger. Returns whether the draft has taken it.
     pub fn inherit_encryption(&self, replaced: &Attributes) -> bool {
         self.lock().attributes.inherit_encryption(replaced)
     }

@@ -77,15 +77,15 @@ pub struct StoreName {
 pub enum Saving {
     /// Nothing.
     Never,
-    /// Appends and edits, unless that was done a moment ago. The reply does not wait.
+    /// Appends and edits, unless they were saved a moment ago. The reply does not wait.
     InBackground,
-    /// The same, but the reply waits for a moment.
+    /// Like `InBackground`, but the reply waits for a moment.
     ForReader,
     /// Also a new file, because the sender is about to change it. The reply waits for a moment.
     /// The draft's later saves must not undo an edit.
     ForWriter,
-    /// The same, because the sender is about to remove or replace the file. The draft's later saves
-    /// must not overwrite what takes its place.
+    /// Also a new file, because the sender is about to remove or replace the file. The draft's
+    /// later saves must not overwrite what takes its place.
     ForRemoval,
 }
 

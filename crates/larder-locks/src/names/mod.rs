@@ -3,8 +3,8 @@
 //! `docs/development/claims.md` has the safety argument.
 //!
 //! One node is the *arbiter*, and every node that changes files is a *holder*. A holder that is
-//! alone in a directory gets a *delegation* of it, and sends no further message until that is
-//! recalled. While all members respond, no store takes part.
+//! alone in a directory gets a *delegation* of the directory, and sends no further message until
+//! the delegation is recalled. While all members respond, no store takes part.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -88,7 +88,7 @@ struct CallGuard {
 }
 
 impl NameService {
-    /// Shares the claims with `members`, and returns this node's side of that.
+    /// Shares the claims with `members`, and returns this node's holder.
     pub(crate) fn connect(&self, members: &Arc<Members>) -> Arc<Holder> {
         let roles = self.roles.get_or_init(|| ClusterRoles {
             holder: Arc::new(Holder::new(Arc::clone(&self.table), Arc::clone(members))),

@@ -188,7 +188,8 @@ impl NameTable {
         true
     }
 
-    /// Marks the delegation that a call runs under as used. Returns `false` if that has ended.
+    /// Marks the delegation that a call runs under as used. Returns `false` if the delegation has
+    /// ended.
     pub(super) fn renew_delegation(&mut self, id: CallId, now: Duration) -> bool {
         let call = &self.calls[&id];
         let delegation = self.delegations.get_mut(call.claims[0].directory());

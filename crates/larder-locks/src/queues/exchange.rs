@@ -38,7 +38,8 @@ use crate::{
 
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the reply to a recall waits for the uploads, and how long its sender waits for that.
+/// How long the reply to a recall waits for the uploads, and how long the sender of the recall
+/// waits for the reply.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 const RECALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a recall is repeated, and the time after which it fails.
@@ -67,7 +68,7 @@ pub struct QueueExchange {
     opening_turn: tokio::sync::Mutex<()>,
     /// Until when this node may lack announcements, which a previous process has received.
     catch_up_end: Duration,
-    /// The nodes that it has asked for those.
+    /// The nodes that this node has asked for the announcements that it may lack.
     asked: tokio::sync::Mutex<BTreeSet<u64>>,
     /// Whether a task repeats the announcements and expires those of others.
     is_maintained: Mutex<bool>,
@@ -168,7 +169,8 @@ impl QueueExchange {
         })
     }
 
-    /// Opens a directory if it is delegated to this node, and every node hears of that.
+    /// Opens a directory if it is delegated to this node, and every node acknowledges the
+    /// announcement.
     async fn open(self: &Arc<Self>, uri: &str) -> Option<()> {
         let peers = self.members.peers_if_all_respond()?;
         let pin = self.claims.pin_delegation(uri)?;

@@ -9,7 +9,7 @@ use super::class::ContentClass;
 /// The account in which the pinned bytes of a class count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PinAccount {
-    /// The same for all classes that share their `pin_bytes`.
+    /// All classes that share their `pin_bytes` have the same id.
     pub id: ContentClass,
     /// What this class may expect to keep. When the account is overdrawn, only the class that
     /// exceeds this amount by most loses pages.

@@ -139,7 +139,7 @@ fn shrink_memory(shared: &SharedState) {
     }
 }
 
-/// Reconciles a directory, if that is due and not already running.
+/// Reconciles a directory, if a reconciliation is due and not already running.
 pub(crate) fn reconcile_if_due(shared: &SharedState, directory: LaneIndex) {
     let due = shared.catalogue().directory_mut(directory).claim_reconciliation();
     if due {

@@ -24,9 +24,10 @@ const AGE_MAX: Duration = Duration::from_secs(300);
 const DESCRIPTORS_DIVISOR: u64 = 8;
 
 impl Staging {
-    /// Has all changes that are queued on `mount` sent to the store, and waits for that.
+    /// Has all changes that are queued on `mount` sent to the store, and waits until the store has
+    /// them.
     ///
-    /// Fails with `Unavailable` if one fails.
+    /// Fails with `Unavailable` if one of the changes fails.
     pub async fn wait_for_queue(&self, mount: &MountName) -> Result<()> {
         let Some(queue) = self.queues.get(mount) else { return Ok(()) };
         Box::pin(waiting(Wait::Store, queue.wait_for_all())).await

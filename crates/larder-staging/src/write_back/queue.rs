@@ -297,7 +297,7 @@ impl Ticket {
         self.queue.state.lock().entry(self.id).queued_at
     }
 
-    /// Counts the entry's delay from `time`, if that is earlier.
+    /// Counts the entry's delay from `time`, if `time` is earlier than the entry was queued.
     pub(crate) fn backdate(&self, time: Duration) {
         self.update(|entry| entry.queued_at = entry.queued_at.min(time));
     }
@@ -319,7 +319,8 @@ impl Drop for Ticket {
 }
 
 impl UploadTurn {
-    /// Ends the turn. If the upload of `path` has failed, so do those who wait for it.
+    /// Ends the turn. If the upload of `path` has failed, the calls that wait for the upload fail
+    /// too.
     pub fn finish(self, path: Path, uploaded: &Result<()>) {
         let mut state = self.queue.state.lock();
         let at = state.next();

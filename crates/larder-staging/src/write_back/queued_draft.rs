@@ -87,9 +87,10 @@ impl Draft {
         if is_full { self.wait_for_upload().await } else { Ok(()) }
     }
 
-    /// Has the draft uploaded if it is queued, and waits for that.
+    /// Has the draft uploaded if it is queued, and waits for the upload.
     ///
-    /// Fails with `Stale` if it is set aside instead, and with `Unavailable` if it stays queued.
+    /// Fails with `Stale` if the draft is set aside instead, and with `Unavailable` if it stays
+    /// queued.
     pub async fn wait_for_upload(&self) -> Result<()> {
         let Some((queue, ids)) = self.queue_entries() else { return Ok(()) };
         waiting(Wait::Store, queue.wait_for(&ids)).await?;
@@ -101,8 +102,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Waits for the queued uploads that a save outside the queue must not overtake: those of this
-    /// mount, and then `others`. If they fail, so has the save.
+    /// Waits for the queued uploads that a save outside the queue must not overtake: first the
+    /// uploads of this mount, and then `others`. If an upload fails, the save fails too.
     pub async fn wait_for_earlier_uploads(
         &self,
         others: impl Future<Output = Result<()>>,

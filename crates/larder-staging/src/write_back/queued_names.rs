@@ -88,7 +88,7 @@ impl Staging {
     }
 
     /// Changes the attributes of a queued marker, and returns them. Returns `None` if it is too
-    /// late for that.
+    /// late to change them.
     pub fn amend_directory(
         &self,
         directory: &Path,
