@@ -71,7 +71,8 @@ impl Vfs {
             return Ok((entry, opened_draft(&handle, false)));
         }
         let _paths = self.names.lock_entry(Intent::Change, name).await;
-        // It may open an existing file, so the rename of that on another node must wait for it.
+        // This call may open an existing file. A rename of that file on another node must then wait
+        // for the call.
         let _file = self.names.lock_entry(Intent::Read, name).await;
         let create = pin!(async {
             let grant = self.names.authorize(EntryAction::Create, name).await?;
@@ -213,7 +214,8 @@ impl Vfs {
         let start = self.handles.files.changes.count();
         let opening = match (pin, &*self.names.inode(number)?) {
             (Some(Pin::Version(pinned, _)), _) => pinned,
-            // A path in /proc leads to a removed file, and so does a lookup that has lost a race.
+            // A path in /proc leads to a removed file, and a lookup that has lost a race can lead
+            // to one too.
             (_, Inode::File(path, status)) if self.names.is_removed(number) => {
                 let handle = filesystem.reopen(&current_grant(), path, status.clone())?;
                 let mut opening = self.handles.files.begin_open(request, number, handle);

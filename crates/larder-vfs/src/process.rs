@@ -114,7 +114,7 @@ impl ProcessTask {
         field(&self.read("status"), "Tgid:").and_then(|id| id.parse().ok()).map_or(self, Self)
     }
 
-    /// Returns the parent process, unless that is init or outside Larder's PID namespace.
+    /// Returns the parent process, unless the parent is init or outside Larder's PID namespace.
     pub(crate) fn parent(self) -> io::Result<Option<Self>> {
         let id = field(&self.try_read("status")?, "PPid:").and_then(|id| id.parse().ok());
         Ok(id.filter(|id| *id > 1).map(Self))

@@ -2,8 +2,9 @@
 //! Keeps the rename of a directory apart from the calls below it.
 //!
 //! The kernel locks only the two parents, but here every path below the directory changes. So
-//! changes below it wait for the whole rename, and reads wait while the inodes get their new paths.
-//! A call takes its lock before it uses a path. A second could deadlock, unless a change reads.
+//! changes below the directory wait for the whole rename, and reads wait while the inodes get their
+//! new paths. A call takes its lock before it uses a path. A second lock could deadlock, unless it
+//! is a read lock that a change takes.
 //!
 //! Locking: one mutex guards both lists, and is held while a call looks up its paths.
 

@@ -296,7 +296,8 @@ impl Directories {
         saved.map(drop)
     }
 
-    /// Updates or creates the marker if that is needed, and returns whether it has the time now.
+    /// Updates or creates the marker if necessary, and returns whether the marker then has the
+    /// time.
     async fn write_marker(&self, directory: &Path, local: LocalTime) -> Result<bool> {
         if directory.key.is_root() {
             return Ok(false);

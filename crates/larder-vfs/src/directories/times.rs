@@ -10,8 +10,8 @@
 //!
 //! A listing has no times for subdirectories, so each costs a request, and the kernel wants one for
 //! every directory on a path. A mount that shows only the store's own metadata therefore fetches a
-//! time only after a program has listed the parent, and not if that has many subdirectories. Until
-//! then it shows a fixed time.
+//! time only after a program has listed the parent, and only if the parent does not have many
+//! subdirectories. Until then the mount shows a fixed time.
 //!
 //! Locking: one mutex guards the cache, and is held only for a single lookup or update.
 

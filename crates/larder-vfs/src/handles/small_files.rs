@@ -35,9 +35,9 @@ use super::{
 
 /// The bytes of all open files are limited to the memory budget divided by this.
 const BUDGET_DIVISOR: u64 = 4;
-/// The same for the bytes that stay after a close.
+/// The bytes that stay after a close are limited to the memory budget divided by this.
 const RECENT_DIVISOR: u64 = 16;
-/// The memory that an entry takes besides its bytes, and the usual number of those.
+/// The memory that an entry takes besides its bytes, and the usual number of its bytes.
 const ENTRY_BYTES: u64 = 128;
 const USUAL_BYTES: u64 = 16 << 10;
 

@@ -31,7 +31,8 @@ pub(crate) struct NameLeases {
     /// Lookups that began before these times get no lease: for each slot, and for all names.
     quiet_until: HashMap<u64, Duration>,
     all_quiet_until: Duration,
-    /// The same for the threads that are opening files to write them, by the slot of their id.
+    /// Until when the lookups of a thread get no lease, because the thread is opening a file for
+    /// writing. The key is the slot of the thread's id.
     writers: HashMap<u64, Duration>,
     hasher: RandomState,
     /// The revoked inodes that the kernel did not know. A reply with their lease may be on its way.

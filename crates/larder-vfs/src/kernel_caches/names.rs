@@ -103,7 +103,7 @@ impl KernelCaches {
         }
     }
 
-    /// Revokes the lease of `path`, or all leases if that is a root.
+    /// Revokes the lease of `path`, or all leases if `path` is a root.
     pub(crate) fn revoke_lease(&self, path: &Path) {
         let mut leases = self.name_leases.lock();
         let now = self.context.elapsed();

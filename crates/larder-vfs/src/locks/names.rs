@@ -142,7 +142,7 @@ impl FileLocks {
             match session.lock(new, lock, Blocking::Fail, || ready(Ok(()))).await {
                 Ok(None) => {
                     _ = self.guard_directory(&session, lock).await;
-                    // Its program may have released it meanwhile.
+                    // The program may have released the lock meanwhile.
                     if !self.held.find(|it| *it == lock).iter().any(|it| it.name == old) {
                         let mut taken = self.held.find_all(|it| it.is_changed_by(&lock));
                         taken.retain(|it| it.name != old);

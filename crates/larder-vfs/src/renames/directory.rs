@@ -132,8 +132,8 @@ impl Renames {
         let from = &rename.from.clone();
         let check =
             |files: Vec<Path>| async move { self.locks.check_not_locked(from, &files).await };
-        // After an early reply the kernel keeps the old name, so the originals stay. So do the
-        // copies, which the user may rely on by now.
+        // After an early reply the kernel keeps the old name, so the originals stay. The copies
+        // stay too, because the user may already rely on them.
         let cancellation = current_cancellation();
         let copy = DirectoryCopy { journal, rename, copied: replaced };
         let copied = staging.copy_all(grant, copy, &cancellation, check).await;
@@ -164,8 +164,8 @@ impl Renames {
 
     /// Ends a rename whose claim has lapsed during the copy.
     ///
-    /// Fails if an original is gone by then. Its copy stays, because whoever removed the original
-    /// may rely on that.
+    /// Fails if an original is gone by then. The copy of that file stays, because whoever removed
+    /// the original may rely on the copy.
     async fn finish_lapsed(
         &self,
         lapsed: MoveGuard,

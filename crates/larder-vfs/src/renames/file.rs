@@ -62,8 +62,8 @@ impl Renames {
         let copied = copy.version.clone();
         self.context.requests.record_moved(current_request(), moved.clone());
         self.names.record_copy(number, &status.version, &copy.version);
-        // If the copy's length differs, so does its content. Keep the old version in this inode, so
-        // that the kernel looks up a new inode for the copy.
+        // If the copy's length differs, its content differs too. Keep the old version in this
+        // inode, so that the kernel looks up a new inode for the copy.
         let copy = if copy.length == status.length { copy } else { status };
         self.names.inodes.rebind(number, Inode::File(to.file.clone(), copy));
         let copies = [(&source.version, &copied)];

@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps programs out of a directory that another node has removed. They still reach it through a
-//! descriptor or a cached name, and a new key would create it again.
+//! Keeps programs out of a directory that another node has removed. Programs still reach the
+//! directory through a descriptor or a cached name, and a new key would create the directory again.
 //!
-//! A directory counts as removed only if it has been empty since its marker was deleted, which
-//! `rmdir` does even if there is none. Otherwise it stays usable when an S3 client empties it.
+//! A directory counts as removed only if it has been empty since its marker was deleted. `rmdir`
+//! deletes the marker even if there is none. A directory that an S3 client merely empties stays
+//! usable.
 //!
-//! `rmdir` also has the other mounts *detach* their inode, so that it does not lead into the next
-//! directory of that name. A path can reach it for as long as the kernel has cached the name.
+//! `rmdir` also has the other mounts *detach* their inode, so that the inode does not lead into the
+//! next directory of that name. A path can reach the inode for as long as the kernel has cached the
+//! name.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@
 //! | any process, while a potential writer still has the file open | none |
 //! | any other process | an interrupted rewrite is abandoned, any other is uploaded |
 //!
-//! A draft that has refused a write is abandoned too, and its close fails. So does a close that
+//! A draft that has refused a write is abandoned too, and its close fails. A close also fails if it
 //! can't tell which row applies: doubt never uploads a rewrite.
 //!
 //! If Larder may not see a program's descriptors, failing would rule out every rewrite. The upload

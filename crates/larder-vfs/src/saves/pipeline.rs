@@ -24,7 +24,7 @@ pub(crate) enum SaveReason<'a> {
     Background,
     /// A call that no close will follow, such as `mknod` or `chmod`, has changed the file.
     Call,
-    /// The same for `truncate`, which has locked the path but claimed nothing.
+    /// `truncate` has changed the file. It has locked the path but claimed nothing.
     Truncation,
     /// Another node wants to read or change the file, which is still open here.
     Recall,

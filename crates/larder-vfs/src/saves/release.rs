@@ -64,8 +64,8 @@ impl SavePipeline {
     }
 
     /// Closes a released handle. No flush has seen what a holder wrote to a mapping after its
-    /// close, and the background upload has no fence, so that is saved first. So is the data of a
-    /// deferred close.
+    /// close, and the background upload has no fence. Such writes are therefore saved first, as is
+    /// the data of a deferred close.
     fn close_under_fence(self: &Arc<Self>, handle: Arc<DraftHandle>) {
         let holder = match *handle.deferred_close.lock() {
             Some(DeferredClose::AwaitingRelease { holder, .. }) => Some(holder),

@@ -2,13 +2,13 @@
 //! Resolves names to inodes, and opens the version that an inode refers to.
 //!
 //! Lookups use listings, while opens use per-file metadata. The two are cached separately, so they
-//! can disagree about a file's version for a while. The per-file metadata wins, because it
-//! determines what an open reads. A path on which they disagreed is marked *disputed*, and lookups
-//! of it also fetch its metadata until they agree again. Otherwise the kernel would keep looking up
-//! one version and opening another.
+//! can disagree about a file's version for a while. The per-file metadata wins, because that
+//! metadata determines what an open reads. A path on which the two disagreed is marked *disputed*.
+//! Lookups of such a path also fetch its metadata, until the listing and the metadata agree again.
+//! Otherwise the kernel would keep looking up one version and opening another.
 //!
 //! Locking: one mutex guards the set of disputed paths, and is held only for a single lookup or
-//! update. So is the lock on the mounts that have links.
+//! update. The lock on the mounts that have links is held as briefly.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the draft that a name resolves to.
 //!
-//! A draft whose bytes are saved must not hide what other writers have done since.
-//! Such a draft is *displaced*: its name resolves to the store's version again. Programs that have
-//! it open keep it, and if they write again, they compete like a writer on another node.
+//! A draft whose bytes are saved must not hide what other writers have done since. Such a draft is
+//! *displaced*: its name resolves to the store's version again. Programs that have the draft open
+//! keep it. If these programs write again, they compete like a writer on another node.
 //!
 //! In a cluster, a draft with unsaved data is displaced too once its file is gone. Its save fails.
 
@@ -96,7 +96,8 @@ impl Versions {
         }
     }
 
-    /// Applies the unsaved edits of `base` to the stored file, or displaces them if that is gone.
+    /// Applies the unsaved edits of `base` to the stored file, or displaces the edits if the stored
+    /// file is gone.
     async fn displace_outdated_edit(
         &self,
         drafts: &Drafts,

@@ -48,7 +48,8 @@ impl Versions {
             self.caches.expire_inode(number);
             if let Some(this) = self.handles.files.io_modes.backing(number).and(self.this.upgrade())
             {
-                // A draft follows only after its own upload, which must thus not wait for that.
+                // A draft follows only after its own upload, so the upload must not wait for the
+                // draft to follow.
                 let inode = self.names.inodes.get(number);
                 let is_own =
                     matches!(inode.as_deref(), Some(Inode::Draft(it)) if it.is_uploading());
@@ -133,8 +134,8 @@ impl Versions {
         }
     }
 
-    /// Moves an inode to the current version, if that is at least as close as `least`. Returns
-    /// whether the file still exists.
+    /// Moves an inode to the current version, if the succession is at least as close as `least`.
+    /// Returns whether the file still exists.
     pub(crate) fn follow(&self, number: u64, least: Succession) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let Some((path, mut base)) = self.names.version_of(number) else {
@@ -188,7 +189,8 @@ impl Versions {
         }
     }
 
-    /// Gives up the data of `draft` for the stored file, if that is at least as close as `least`.
+    /// Gives up the data of `draft` for the stored file, if the succession is at least as close as
+    /// `least`.
     pub(crate) async fn revert(&self, draft: &Draft, least: Succession) -> Result<()> {
         let filesystem = &self.namespace.filesystem;
         let path = draft.path();
@@ -208,8 +210,9 @@ impl Versions {
         Ok(())
     }
 
-    /// Moves the inodes of `path` to `found` if it is an edit of theirs. Returns the inode that
-    /// stands for it: another one if that is a draft, or has a later edit already.
+    /// Moves the inodes of `path` to `found` if `found` is an edit of their version. Returns the
+    /// inode that stands for `found`. That inode may instead be a draft, or have a later edit
+    /// already.
     pub(crate) async fn follow_name(&self, path: &Path, found: &FileStatus) -> Option<Arc<Inode>> {
         let mut successor = None;
         for number in self.caches.inodes_of(path) {

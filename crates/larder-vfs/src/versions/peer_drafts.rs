@@ -10,9 +10,9 @@
 //! Whoever changes, removes or replaces such a file tells its holder, whose saves then become
 //! conditional. Of two writers that truncate it, the last to close wins.
 //!
-//! An inode that is read from another node is a *view*. Once its draft is saved, it is rebound to
-//! the stored version, which it recognizes by its lineage. If the draft is discarded instead, reads
-//! fail with `Stale`.
+//! An inode that is read from another node is a *view*. Once the other node has saved its draft,
+//! the view is rebound to the stored version, which is recognized by its lineage. If the draft is
+//! discarded instead, reads fail with `Stale`.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -208,7 +208,7 @@ impl Versions {
         Ok(true)
     }
 
-    /// Rebinds a view to the stored version `found`, if that is an upload of the view's draft.
+    /// Rebinds a view to the stored version `found`, if `found` is an upload of the view's draft.
     pub(super) async fn follow_view_to(&self, number: u64, found: &FileStatus) {
         let Some(view) = self.view(number) else { return };
         if !self.is_saved_as(&view, &view.path, found) {

@@ -134,8 +134,8 @@ impl FaultFilter {
     }
 }
 
-/// A folio's size is a power of two and its offset a multiple of that. The end of the file may cut
-/// its request short.
+/// A folio's size is a power of two and its offset a multiple of its size. The end of the file may
+/// cut the request for a folio short.
 fn may_be_one_folio(range: ByteRange) -> bool {
     range.start.is_multiple_of(range.length().next_power_of_two())
 }
