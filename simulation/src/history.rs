@@ -105,7 +105,7 @@ pub(crate) struct History {
     pub(crate) disruptions: Vec<Disruption>,
     /// The requests that the store has applied, and when.
     pub(crate) applied: Vec<StoreRequest>,
-    /// The requests that have timed out, and when their senders learned of that.
+    /// The requests that have timed out, and when their senders learned of the timeout.
     pub(crate) failed: Vec<StoreRequest>,
     pub(crate) freezes: Vec<Freeze>,
     pub(crate) notifications: Vec<Notification>,

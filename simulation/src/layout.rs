@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The names of a history's files, and what `docs/tables.md` says about each.
 
-/// The index of the commit file. The files before it are changed at will, and it names one of those
-/// after it.
+/// The index of the commit file. The files before it are changed at will, and the commit file names
+/// one of the files after it.
 const COMMIT: usize = 4;
 
 /// Which rule of freshness applies to a file.

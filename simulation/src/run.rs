@@ -20,7 +20,8 @@ use crate::{
 
 /// The resolution of the nodes' timers.
 const TICK_MS: u64 = 50;
-/// The same while no client waits. A node takes a much longer time without a tick for a freeze.
+/// The resolution of the timers while no client waits. A node would mistake a much longer time
+/// without a tick for a freeze.
 const IDLE_TICK_MS: u64 = 200;
 /// The pauses in a long history, in seconds. Most end near a minute: the default freshness, and the
 /// time after which an interest lease is renewed.

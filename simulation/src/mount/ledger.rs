@@ -68,7 +68,7 @@ struct NodeAccount {
     /// What the target of the running system call held when it began.
     doomed: Writes,
     files: BTreeMap<Fd, OpenFile>,
-    /// What a name held at its check, if that was the node's last request for it.
+    /// What a name held at its check, if the check was the node's last request for the name.
     checks: BTreeMap<String, Writes>,
 }
 

@@ -51,7 +51,7 @@ pub(crate) enum Writer {
     Mount(NodeIndex, Vec<Call>),
     /// Another front end of a node replaces or removes a file.
     Client(NodeIndex, Name, Option<Content>),
-    /// The same happens directly at the store.
+    /// A file is replaced or removed directly at the store.
     Store(Name, Option<Content>),
 }
 

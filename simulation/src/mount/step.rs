@@ -78,7 +78,7 @@ pub(crate) enum Step {
     Call(Call, Option<Fault>),
     /// Another node, or else another front end, replaces or removes a file.
     OtherNode(Name, Option<Content>),
-    /// The same happens directly at the store, and the freshness expires.
+    /// A file is replaced or removed directly at the store, and the freshness expires.
     AtStore(Name, Option<Content>),
     /// A program on the other node writes to a file at an offset, or appends to it.
     Edit(Name, Option<usize>, Content),

@@ -27,7 +27,7 @@ const TICK: Duration = Duration::from_millis(50);
 const DISCOVERY_MAX: Duration = Duration::from_millis(500);
 /// How often the size of a small cluster is looked at.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the members must have been the same: this, and a tick for each of them. A round of
+/// How long the members must have been the same: this time, plus a tick for each member. A round of
 /// declarations costs a message for each pair of nodes, so a rolling restart should need only one.
 const STABLE_MIN: Duration = Duration::from_secs(1);
 /// Declarations in flight. All nodes declare at about the same time.
@@ -48,9 +48,10 @@ struct Declarer<'a> {
     stable_since: Duration,
     /// The peers that have the current declaration.
     told: HashSet<WorkerId>,
-    /// Until when each of the others had the current one.
+    /// Until when each other peer had the current declaration.
     told_until: HashMap<WorkerId, Duration>,
-    /// The same for the peers that were never told, which may know a previous process.
+    /// Takes the place of `told_until` for the peers that were never told, which may know a
+    /// previous process.
     began: Duration,
     retry_at: Duration,
 }
@@ -150,7 +151,7 @@ impl Declarer<'_> {
         }
     }
 
-    /// Declares that this node registers with `members`, or withdraws that.
+    /// Declares that this node registers with `members`, or withdraws the declaration.
     async fn declare(&mut self, members: Option<Members>) {
         let Interests { clock, id, settled, .. } = self.interests;
         let declaration = {

@@ -87,7 +87,7 @@ impl Interests {
         });
     }
 
-    /// Releases the interest in the watermark, if that has outdated all absences.
+    /// Releases the interest in the watermark, if the watermark has outdated all absences.
     pub(crate) fn release_absences(self: &Arc<Self>, mount: &Arc<Mount>) {
         self.release(mount, |state, now| {
             let age = self.clock.timestamp().since(mount.history.watermark.get());

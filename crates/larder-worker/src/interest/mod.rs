@@ -7,10 +7,10 @@
 //! - It *registers* its interest in a topic, such as a directory, with that topic's registrar. The
 //!   lease outlasts the cached answer, so a hit needs neither a message nor a check.
 //!
-//! A writer asks the registrars for the holders, and notifies those itself. It relies on the answer
-//! only if all members have declared that they register with the same members, and the registrar
-//! has the same declarations as the writer. In any other case it tells everyone. A node that gets
-//! no answer from a registrar withdraws its declaration.
+//! A writer asks the registrars for the holders, and notifies the holders itself. The writer relies
+//! on the answer only if all members have declared that they register with the same members, and
+//! the registrar has the same declarations as the writer. In any other case the writer tells
+//! everyone. A node that gets no answer from a registrar withdraws its declaration.
 //!
 //! A registrar remembers when each topic last changed, so a node may register after the store has
 //! answered. An answer that no lease covers is cached as expired. A frequent writer gets a *token*

@@ -36,8 +36,8 @@ pub(super) struct Registry {
 struct Declared {
     id: DeclarationId,
     members: Option<u64>,
-    /// The node's previous process, whose last message may still arrive. A withdrawal counts
-    /// even from that one, which may be a twin's survivor.
+    /// The node's previous process, whose last message may still arrive. A withdrawal counts even
+    /// from that process, which may be a twin's survivor.
     previous_instance: Option<u64>,
 }
 

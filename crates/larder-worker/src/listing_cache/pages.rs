@@ -136,7 +136,7 @@ impl ListingCache {
     }
 
     /// Returns the common prefixes of `page` that the cached page of `key` lacks, each with the
-    /// time at which that one was received.
+    /// time at which the cached page was received.
     pub(crate) fn new_prefixes<'a>(
         &self,
         key: &'a ListKey,
@@ -222,7 +222,7 @@ impl ListingCache {
         has_conflict
     }
 
-    /// Returns those of `entries` that a cached page contradicts. A large directory has
+    /// Returns the keys of the `entries` that a cached page contradicts. A large directory has
     /// hundreds of cached pages, so this looks at each page once instead of once for each entry.
     pub(crate) fn contradicted<'a>(
         &self,

@@ -57,7 +57,8 @@ const RESUMES: RetryPolicy = RetryPolicy::exponential(Duration::from_millis(100)
     .only_if(|error| is_resumable(error.kind()));
 /// How long a job waits for a stalled disk before it continues without caching its pages.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
-/// The same for read-ahead, which holds a store permit that a reader could use.
+/// How long read-ahead waits for a stalled disk. The wait is shorter, because read-ahead holds a
+/// store permit that a reader could use.
 const READ_AHEAD_DISK_WAIT_MAX: Duration = Duration::from_secs(3);
 /// How often a fetch that is paused for memory checks whether memory is still low.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -36,8 +36,8 @@ impl<'a> ChunkIntake<'a> {
         if let Some(lease) = self.lease.as_ref().filter(|_| self.remaining > 0) {
             return Arc::clone(lease);
         }
-        // Drop our reference to the previous lease. Chunks from its buffer keep it alive for as
-        // long as they need it.
+        // Drop our reference to the previous lease. Chunks from its buffer keep the lease alive for
+        // as long as they need the memory.
         self.lease = None;
         let lease = Arc::new(self.budget.acquire_for_fetch(PAGE_SIZE).await);
         self.lease = Some(Arc::clone(&lease));

@@ -259,7 +259,7 @@ impl Mount {
     /// Records or clears the store's last error for status reports, and returns `result` unchanged.
     pub(crate) fn record_result<T>(&self, result: Result<T>) -> Result<T> {
         let store_error = match &result {
-            // That is how a snapshot reports one lost file.
+            // A snapshot reports one lost file with such an error.
             Err(error) if self.record.kind == StoreKind::Snapshot && !error.is_transient() => None,
             Err(error) if is_store_error(error.kind()) => Some(error.to_string()),
             _ => None,

@@ -44,8 +44,8 @@ impl WorkerMounts {
         mounts
     }
 
-    /// Adds a mount, replacing any mount with the same name. It continues the history and the
-    /// statistics of that mount, unless that one is retired.
+    /// Adds a mount, replacing any mount with the same name. The new mount continues the history
+    /// and the statistics of the old mount, unless the old mount is retired.
     ///
     /// The cache size advisor keeps read statistics in a fixed number of slots, given by
     /// `accounts`. Each added mount gets the next free slot, or shares the last slot if none is
@@ -105,7 +105,7 @@ impl WorkerMounts {
         Ok(mount)
     }
 
-    /// Returns the source mount of the snapshot called `name`, if that is a snapshot name.
+    /// Returns the source mount of the snapshot called `name`, if `name` is a snapshot name.
     pub(crate) fn snapshot_source(&self, name: &MountName) -> Option<Arc<Mount>> {
         self.get(&MountName::new(SnapshotName::origin_in(name.as_str())?).ok()?).ok()
     }

@@ -41,7 +41,8 @@ pub(crate) struct Watermark {
     pub(crate) late_peers: Arc<UnresponsivePeers>,
 }
 
-/// A time that the store's clock had reached, and when that was known on the monotonic clock.
+/// A time that the store's clock had reached, and the time on the monotonic clock at which this
+/// node learned of it.
 #[derive(Debug, Clone, Copy)]
 struct ClockReading {
     reached: UnixMillis,

@@ -104,7 +104,7 @@ impl Opener {
         }
     }
 
-    /// Takes the owner's metadata of a file that it has cached, if that is fresh.
+    /// Takes the metadata that the owner has cached for a file, if that metadata is fresh.
     async fn stat_strategy(&self, mount: &Mount, path: &Path, intent: OpenIntent) -> OpenStrategy {
         if intent.from_store || self.router.peers(mount).is_none() {
             return OpenStrategy::Status;

@@ -146,7 +146,7 @@ impl Opener {
         }
     }
 
-    /// Takes the leases for the answer to an open, unless that has failed.
+    /// Takes the leases for the answer to an open, unless the open has failed.
     async fn hold_for(&self, file: &FileToOpen, error: Option<ErrorKind>) {
         if error.is_none_or(|kind| kind == ErrorKind::NotFound) {
             self.invalidator.hold(&file.mount, &file.path, error.is_none()).await;

@@ -150,7 +150,7 @@ pub(crate) struct ReadCursor {
     pub(super) rest: ByteRange,
     /// How far beyond its range a fetch for this cursor continues.
     pub(crate) ahead: u64,
-    /// How far beyond its range parts may be started, if that is further.
+    /// How far beyond its range parts may be started, if this is further than `ahead`.
     pub(super) far_ahead: u64,
     /// Offset up to which the read has been reported to the cache size advisor.
     sampled_to: u64,
@@ -414,7 +414,8 @@ impl ReadCursor {
     }
 
     /// Plans a page-aligned fetch from the start of a gap up to at most `end`. The fetch may cross
-    /// segment boundaries, and includes cached pages if that is cheaper than another request.
+    /// segment boundaries, and includes cached pages if fetching them again is cheaper than another
+    /// request.
     pub(super) fn plan_fetch_up_to(&self, first: ByteRange, end: u64) -> Gap {
         self.gap_for(page::align(self.coalesce(first, end), self.content.length), first.start)
     }

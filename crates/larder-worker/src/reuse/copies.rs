@@ -188,7 +188,7 @@ impl Copies {
         }
         if have > 0 {
             let pages = Arc::clone(&self.pages);
-            // If this fails, so does the rename.
+            // If the removal fails, the rename of the pages fails too.
             let _ = tokio::task::spawn_blocking(move || pages.remove(to.id)).await;
         }
         sink.take_over(from.id, vec![ByteRange::new(0, from.length)], to).await

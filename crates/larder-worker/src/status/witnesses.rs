@@ -108,7 +108,8 @@ impl DirectoryWitnesses {
         Some(if never_expires { Duration::ZERO } else { now.since(known.checked_at) })
     }
 
-    /// Counts a revalidation for the parent of `name`, unless that has had enough of them.
+    /// Counts a revalidation for the parent of `name`, unless the parent has used up its
+    /// revalidations.
     fn take_revalidation(&self, name: &Path) -> Option<()> {
         let parent = Key::new(directories(name.key.as_str()).next()?).ok()?;
         let parent = Path::new(name.mount.clone(), parent);

@@ -267,7 +267,8 @@ impl TreeRun {
 }
 
 impl Pass {
-    /// Counts a file that is loaded, and returns its directory once that has enough of them.
+    /// Counts a file that is loaded, and returns its directory once enough files of that directory
+    /// are loaded.
     fn directory_to_list(&mut self, file: &Path) -> Option<Path> {
         let directory = directories(file.key.as_str()).next()?;
         if *self.directory != *directory {

@@ -334,8 +334,8 @@ impl Tree {
         is_useful && total <= further * further.min(FILES_PER_READ_MAX)
     }
 
-    /// Returns whether the reader finds its files by listing. It may derive the names of others
-    /// from those, such as a label or a compiled module.
+    /// Returns whether the reader finds its files by listing. From the listed names, the reader may
+    /// derive the names of other files, such as a label or a compiled module.
     pub(super) fn is_listed(&self) -> bool {
         4 * self.listed_reads > self.read.files
     }

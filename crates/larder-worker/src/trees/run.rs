@@ -56,7 +56,7 @@ pub(super) struct TreeRun {
 pub(super) struct Wanted {
     pub(super) path: Path,
     pub(super) content: FileContent,
-    /// Whether it will be read so much later that the cache must hold it for that.
+    /// Whether the file will be read so much later that the cache must hold it until then.
     pub(super) is_for_later: bool,
     /// A directory to list along with it.
     pub(super) directory: Option<Path>,

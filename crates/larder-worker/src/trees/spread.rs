@@ -3,9 +3,9 @@
 //! about those that it has not entered. No I/O.
 //!
 //! A reader in random order soon enters every subdirectory that it will ever read. A *wandering*
-//! reader, such as an interpreter that imports packages, takes them one after the other. If they
-//! are small, it has left each before that has a run of its own. A large one can wait until the
-//! reader enters it.
+//! reader, such as an interpreter that imports packages, takes the subdirectories one after the
+//! other. Such a reader leaves a small subdirectory before the subdirectory has a run of its own. A
+//! large subdirectory can wait until the reader enters it.
 
 /// The reads in a subdirectory from which their rate is known.
 const VISIT_READS: u64 = 4;

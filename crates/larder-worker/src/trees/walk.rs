@@ -21,7 +21,7 @@ pub(super) enum Walk {
 }
 
 impl Walk {
-    /// Starts a walk that costs no request if that is possible.
+    /// Starts a walk. If possible, the walk uses cached listings and costs no request.
     pub(super) fn new(lister: &Lister, mount: &Mount, root: &Path) -> Self {
         cached_pages(lister, mount, root)
             .map_or_else(|| Self::Recursive(Some(first(root))), Self::Cached)

@@ -239,8 +239,8 @@ impl Worker {
 
     /// Expires the absences of earlier processes, whose watermark is lost. On a shared mount all
     /// their metadata expires, since this node missed change notifications while it was down.
-    /// Read-only immutable mounts are exempt from that, to avoid a request per file. Metadata that
-    /// stays usable needs an interest in the whole mount.
+    /// Read-only immutable mounts are exempt from this expiry, to avoid a request per file.
+    /// Metadata that stays usable needs an interest in the whole mount.
     fn distrust_earlier_runs(&self, mount: &Mount) {
         mount.history.watermark.raise(Duration::ZERO, &self.clock);
         let record = &mount.record;

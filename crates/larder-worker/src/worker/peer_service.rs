@@ -158,7 +158,8 @@ impl Worker {
         }
     }
 
-    /// Returns a file's metadata from this node's cache if that is recent enough, or else opens it.
+    /// Returns a file's metadata from this node's cache if the metadata is recent enough, or else
+    /// opens the file.
     async fn open_for_peer(
         &self,
         (mount, path): (&Arc<Mount>, Path),

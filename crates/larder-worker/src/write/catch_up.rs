@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Has a node that was frozen ask its peers what has changed, before it answers from its cache.
 //!
-//! A writer stops waiting for a peer that is silent for a third of a second. That peer can't know
-//! what it has missed, but it can know that it was silent: its timer is late.
+//! A writer stops waiting for a peer that is silent for a third of a second. Such a peer can't know
+//! which changes it has missed. But the peer can tell that it was silent, because its timer is
+//! late.
 
 use std::{
     sync::{

@@ -53,8 +53,8 @@ impl Notifier {
         Arc::new(Self { log, redelivering, in_flight, mounts, clock, router, interests })
     }
 
-    /// Sends an operation on `keys` to an audience, and waits for those that are reachable. A peer
-    /// that is silent and has missed a change already gets this one together with that.
+    /// Sends an operation on `keys` to an audience, and waits for the peers that are reachable. A
+    /// silent peer that has already missed a change gets both changes together later.
     pub(super) async fn notify(
         &self,
         mount: &Mount,

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Announces the steps of a rename to the other mounts, so that their open files follow it.
 //!
-//! A step is a lock that excludes no other. A node grants it once its listeners have applied the
-//! step, and they hold their calls back until it is released. A directory's steps go to all nodes,
-//! and those of a file or of a removal to the nodes with an interest in that name.
+//! A step is a lock that excludes no other. A node grants the lock once its listeners have applied
+//! the step. The listeners hold their calls back until the lock is released. A directory's steps go
+//! to all nodes, and the steps of a file or of a removal go to the nodes with an interest in that
+//! name.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -121,7 +121,8 @@ impl Run {
         }
     }
 
-    /// Runs `work`, under the lock file if that is needed. A node that gets no lock does nothing.
+    /// Runs `work`, under the lock file if the scenario needs the lock. A node that gets no lock
+    /// does nothing.
     fn take_turn(&mut self, node: NodeIndex, work: impl FnOnce(&mut Self) -> Checked) -> Checked {
         if !self.needs_lock {
             return work(self);

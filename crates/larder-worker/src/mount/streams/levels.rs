@@ -30,7 +30,7 @@ const OVERLAP_MAX: f64 = 4.0;
 /// Bodies are not split if each reaches this many bytes a second. The reader or the disk is then
 /// the likelier limit.
 const SUFFICIENT_RATE: f64 = 1e9;
-/// Above this rate, a probe costs more requests than a file is worth, unless that is large.
+/// Above this rate, a probe costs more requests than a file is worth, unless the file is large.
 const FAST_RATE: f64 = 125e6;
 /// How long a measurement remains valid.
 pub(super) const MEASUREMENT_TTL: Duration = Duration::from_secs(600);
@@ -68,8 +68,8 @@ struct Measured {
 }
 
 impl Levels {
-    /// Records that one of `streams` has `waited` for some `bytes`. Returns whether that completes
-    /// a sample.
+    /// Records that one of `streams` has `waited` for some `bytes`. Returns whether these bytes
+    /// complete a sample.
     pub(super) fn record_bytes(
         &mut self,
         streams: usize,

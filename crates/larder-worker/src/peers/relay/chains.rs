@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Remembers who has asked for which bytes, in order. No I/O; the caller supplies the time.
 //!
-//! A reader follows only a node that asked for the same bytes before it did. It keeps its place
-//! when it asks again after a failure, so it never waits for one of its own followers.
+//! A reader follows only a node that asked for the same bytes earlier. A reader that asks again
+//! after a failure keeps its place, so that no reader waits for one of its own followers.
 
 use std::{collections::HashMap, mem, time::Duration};
 

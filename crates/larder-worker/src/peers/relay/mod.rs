@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Readers pass hot data on, so that its owner sends it about once however many nodes read it.
 //!
-//! The owner remembers who has asked for each range. While it is busy, it answers a further reader
-//! with a *referral* to the latest of those, the *relay*, which sends what it has cached or is
-//! still receiving. The readers of a range thus form a chain in which each link carries one copy.
-//! A tree would be shallower, but would divide a node's link among its children.
+//! The owner remembers who has asked for each range. A busy owner answers a further reader with a
+//! *referral* to the latest of these readers, the *relay*. The relay sends what it has cached or is
+//! still receiving. The readers of a range thus form a chain in which each link carries one copy. A
+//! tree would be shallower, but would divide a node's link among its children.
 //!
 //! A referral is only a hint. The reader names the version and verifies every frame, and if the
 //! relay fails, it asks the owner again (`miss/peers.rs`).
