@@ -47,7 +47,7 @@ MUTANTS = [
     Mutant(
         "a missed notification is not sent again",
         "write/notifier.rs",
-        "lock(&self.log).record_missed(&current, time);",
+        "self.log.lock().record_missed(&current, time);",
     ),
     Mutant(
         "a node that was frozen does not catch up",
