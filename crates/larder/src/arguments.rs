@@ -178,7 +178,7 @@ pub(crate) enum Command {
     /// Manage named access keys and their policies.
     #[command(subcommand)]
     Keys(crate::key_arguments::KeysCommand),
-    /// Erase every cached trace of a path, on all nodes.
+    /// Erase the cached data and metadata of a path, on all nodes.
     ///
     /// Removes the cached data and metadata of a file or directory, and prints a receipt. Files in
     /// the store are not affected.
