@@ -218,7 +218,8 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
                 },
                 Some(false) if !must_encrypt => {
                     let sendfile = SendfileQueue::default();
-                    let stream = TokioIo::new(SendfileStream(stream, sendfile.clone()));
+                    let queue = sendfile.clone();
+                    let stream = TokioIo::new(SendfileStream { socket: stream, queue });
                     let connection =
                         builder.writev(true).serve_connection(stream, service(Some(sendfile)));
                     watcher.watch(connection).await

@@ -73,9 +73,10 @@ pub(crate) struct Membership {
     /// The processes that have the ID of this node or of a peer, by address.
     pub(crate) twins: BTreeMap<String, Twin>,
     pub(crate) shared_address: SharedAddress,
-    /// The rings, and the value of `changes` they were computed for. They are rebuilt
-    /// asynchronously.
-    rings: (u64, Arc<Rings>),
+    /// The rings, which are rebuilt asynchronously.
+    rings: Arc<Rings>,
+    /// The value of `changes` for which `rings` was computed.
+    rings_change: u64,
     /// Incremented whenever the set of ring members changes.
     changes: u64,
     digest: OnceLock<u64>,
@@ -137,7 +138,8 @@ impl Membership {
             rounds: 0,
             twins: BTreeMap::new(),
             shared_address: SharedAddress::default(),
-            rings: (0, rings),
+            rings,
+            rings_change: 0,
             changes: 0,
             digest: OnceLock::new(),
         }
@@ -322,7 +324,7 @@ impl Membership {
 
     /// Returns the change counter and the ring members, if the rings are out of date.
     pub(crate) fn pending_ring_update(&self) -> Option<(u64, Vec<Member>)> {
-        if self.rings.0 == self.changes {
+        if self.rings_change == self.changes {
             return None;
         }
         let heard = self.peers.values().filter(|peer| peer.answered_at.is_some());
@@ -338,12 +340,13 @@ impl Membership {
     }
 
     pub(crate) fn rings(&self) -> Arc<Rings> {
-        Arc::clone(&self.rings.1)
+        Arc::clone(&self.rings)
     }
 
     /// Installs the rings that were computed for change counter `change`.
     pub(crate) fn set_rings(&mut self, change: u64, rings: Rings) {
-        self.rings = (change, Arc::new(rings));
+        self.rings = Arc::new(rings);
+        self.rings_change = change;
     }
 
     fn is_reachable(&self, id: WorkerId) -> bool {
@@ -352,13 +355,13 @@ impl Membership {
 
     /// Implements [`larder_protocol::wire::peer::Peers::owner`].
     pub(crate) fn owner(&self, slot: Slot) -> Option<WorkerId> {
-        let mut owners = self.rings.1.current.owners(slot).iter().copied();
+        let mut owners = self.rings.current.owners(slot).iter().copied();
         owners.find(|id| self.is_reachable(*id)).filter(|id| *id != self.me.id)
     }
 
     /// Returns the owner of `slot` when all nodes are reachable.
     pub(crate) fn first_owner(&self, slot: Slot) -> Option<WorkerId> {
-        self.rings.1.current.owners(slot).first().copied()
+        self.rings.current.owners(slot).first().copied()
     }
 
     /// Returns whether `node` is away, but may only have stalled.
@@ -376,14 +379,14 @@ impl Membership {
 
     /// Implements [`larder_protocol::wire::peer::Peers::holders`].
     pub(crate) fn holders(&self, slot: Slot) -> Vec<WorkerId> {
-        let Rings { current: now, previous: before, .. } = &*self.rings.1;
+        let Rings { current: now, previous: before, .. } = &*self.rings;
         let owners = before.as_ref().unwrap_or(now).owners(slot).iter().copied();
         owners.filter(|id| *id != self.me.id && self.is_reachable(*id)).collect()
     }
 
     /// Implements [`larder_protocol::wire::peer::Peers::successor`].
     pub(crate) fn successor(&self, slot: Slot) -> Option<WorkerId> {
-        let before = self.rings.1.previous.as_ref()?;
+        let before = self.rings.previous.as_ref()?;
         let first = before.owners(slot).iter().copied().find(|id| self.is_reachable(*id));
         first.filter(|id| *id == self.me.id).and_then(|_| self.owner(slot))
     }
@@ -403,7 +406,7 @@ impl Membership {
 
     /// Returns the share of slots that a node owns, in thousandths.
     pub(crate) fn share(&self, id: WorkerId) -> u32 {
-        self.rings.1.shares.get(&id).copied().unwrap_or(0)
+        self.rings.shares.get(&id).copied().unwrap_or(0)
     }
 }
 

@@ -33,7 +33,10 @@ type Queue = VecDeque<(Vec<u8>, MappedBytes)>;
 pub(crate) struct SendfileQueue(Arc<Mutex<Queue>>);
 
 /// An unencrypted connection that sends the queued frames in place of their placeholders.
-pub(crate) struct SendfileStream(pub(crate) TcpStream, pub(crate) SendfileQueue);
+pub(crate) struct SendfileStream {
+    pub(crate) socket: TcpStream,
+    pub(crate) queue: SendfileQueue,
+}
 
 impl SendfileQueue {
     pub(crate) fn enqueue(&self, head: Vec<u8>, pages: MappedBytes) -> Bytes {
@@ -63,12 +66,13 @@ impl AsyncWrite for SendfileStream {
     ) -> Poll<io::Result<usize>> {
         let first = slices.iter().position(|it| PLACEHOLDER.as_ptr_range().contains(&it.as_ptr()));
         if first != Some(0) {
-            return Pin::new(&mut self.0)
+            return Pin::new(&mut self.socket)
                 .poll_write_vectored(cx, &slices[..first.unwrap_or(slices.len())]);
         }
         loop {
-            ready!(self.0.poll_write_ready(cx))?;
-            match self.0.try_io(Interest::WRITABLE, || self.1.send(&self.0, slices[0].len())) {
+            ready!(self.socket.poll_write_ready(cx))?;
+            let send = || self.queue.send(&self.socket, slices[0].len());
+            match self.socket.try_io(Interest::WRITABLE, send) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 sent => return Poll::Ready(sent),
             }
@@ -88,11 +92,11 @@ impl AsyncWrite for SendfileStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.socket).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }
 
@@ -102,6 +106,6 @@ impl AsyncRead for SendfileStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
+        Pin::new(&mut self.socket).poll_read(cx, buffer)
     }
 }

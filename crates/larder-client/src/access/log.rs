@@ -50,8 +50,9 @@ struct LineBuffer {
     is_closed: bool,
     /// Held while `bytes` has lines.
     busy: Option<BusyGuard>,
-    /// The cached line prefix for the current millisecond.
-    prefix: (UnixMillis, String),
+    /// The cached start of a line, which is valid for the millisecond `prefix_time`.
+    prefix: String,
+    prefix_time: UnixMillis,
 }
 
 impl AccessLog {
@@ -109,13 +110,14 @@ impl Drop for AccessLog {
 
 impl LineBuffer {
     fn push(&mut self, now: UnixMillis, fields: impl FnOnce(&mut LineWriter<'_>)) {
-        if self.prefix.0 != now || self.prefix.1.is_empty() {
-            self.prefix = (now, line_prefix(now));
+        if self.prefix_time != now || self.prefix.is_empty() {
+            self.prefix = line_prefix(now);
+            self.prefix_time = now;
         }
         if self.busy.is_none() {
             self.busy = Some(TaskKind::Log.begin());
         }
-        self.bytes.extend_from_slice(self.prefix.1.as_bytes());
+        self.bytes.extend_from_slice(self.prefix.as_bytes());
         fields(&mut LineWriter(&mut self.bytes));
         self.bytes.extend_from_slice(b"}\n");
     }

@@ -66,8 +66,7 @@ struct KeyQueues<T> {
 
 #[derive(Debug)]
 struct Queue<T> {
-    /// The entries with their memory cost and their deadline.
-    waiting: VecDeque<(T, u64, Duration)>,
+    waiting: VecDeque<WaitingEntry<T>>,
     /// The bytes reserved for each ticket.
     in_flight: BTreeMap<u64, u64>,
     /// The fetched ranges with their deadline.
@@ -76,9 +75,21 @@ struct Queue<T> {
     ahead: u64,
     /// A moving average of the entries' lengths.
     length: Option<u64>,
-    /// The number of expired entries that have not been reported, and when the last one expired.
-    expired: (u64, Duration),
+    /// The number of expired entries that have not been reported.
+    expired: u64,
+    /// When an entry last expired.
+    last_expiry: Duration,
     last_turn: u64,
+}
+
+/// An entry whose prefetch has not started.
+#[derive(Debug)]
+struct WaitingEntry<T> {
+    entry: T,
+    /// The memory that the entry takes, in bytes.
+    cost: u64,
+    /// When the entry expires.
+    deadline: Duration,
 }
 
 impl<T> Queues<T> {
@@ -105,7 +116,7 @@ impl<T> Queues<T> {
         }
         let key = self.keys.entry(id.key.clone()).or_insert_with(KeyQueues::new);
         let queue = key.queues.entry(id.name.clone()).or_insert_with(Queue::new);
-        queue.waiting.push_back((entry, cost, now + LIFETIME));
+        queue.waiting.push_back(WaitingEntry { entry, cost, deadline: now + LIFETIME });
         (key.waiting, key.memory, self.free) = (waiting + 1, memory + needed, self.free - needed);
         true
     }
@@ -129,7 +140,7 @@ impl<T> Queues<T> {
     pub(super) fn remove(&mut self, is_match: impl Fn(&T) -> bool) {
         for key in self.keys.values_mut() {
             for queue in key.queues.values_mut() {
-                queue.waiting.retain(|(entry, cost, _)| {
+                queue.waiting.retain(|WaitingEntry { entry, cost, .. }| {
                     let is_removed = is_match(entry);
                     if is_removed {
                         (key.waiting, key.memory) = (key.waiting - 1, key.memory - cost);
@@ -143,7 +154,8 @@ impl<T> Queues<T> {
 
     /// Returns how many entries wait in a queue, and how many have expired since the last call.
     pub(super) fn report(&mut self, id: &QueueId) -> (usize, u64) {
-        self.queue(id).map_or((0, 0), |it| (it.waiting.len(), std::mem::take(&mut it.expired.0)))
+        self.queue(id)
+            .map_or((0, 0), |queue| (queue.waiting.len(), std::mem::take(&mut queue.expired)))
     }
 
     /// Takes the entry to prefetch next, from the key with the fewest prefetches in flight.
@@ -166,7 +178,7 @@ impl<T> Queues<T> {
         let id = QueueId { key: key.clone(), name: name.clone() };
         let key = self.keys.get_mut(&id.key)?;
         let queue = key.queues.get_mut(&id.name)?;
-        let (entry, cost, _) = queue.waiting.pop_front()?;
+        let WaitingEntry { entry, cost, .. } = queue.waiting.pop_front()?;
         self.turn += 1;
         queue.reserve(self.turn, queue.length.unwrap_or(WHOLE_MAX));
         (queue.last_turn, key.last_turn) = (self.turn, self.turn);
@@ -179,7 +191,8 @@ impl<T> Queues<T> {
     /// Returns how many of its `length` bytes a prefetch may fetch, and reserves them.
     pub(super) fn grant(&mut self, ticket: &Ticket, length: u64) -> u64 {
         let key = self.keys.get(&ticket.queue.key);
-        let share = key.map_or(0, |key| key.queue_share(self.unread_max, self.keys.len()).0);
+        let (share, _) =
+            key.map_or((0, 0), |key| key.queue_share(self.unread_max, self.keys.len()));
         let Some(queue) = self.queue(&ticket.queue) else { return 0 };
         queue.reserve(ticket.number, 0);
         let granted = length.min(share.saturating_sub(queue.ahead).max(WHOLE_MAX));
@@ -207,10 +220,11 @@ impl<T> Queues<T> {
         for key in self.keys.values_mut() {
             let memory_before = key.memory;
             key.queues.retain(|_, queue| {
-                let due = queue.waiting.partition_point(|(.., deadline)| *deadline <= now);
+                let due = queue.waiting.partition_point(|entry| entry.deadline <= now);
                 let (count, memory) = queue.remove_first(due);
                 if count > 0 {
-                    queue.expired = (queue.expired.0 + count as u64, now);
+                    queue.expired += count as u64;
+                    queue.last_expiry = now;
                 }
                 has_freed |= queue.retain_unread(|it, deadline| now < deadline && is_unread(it));
                 let is_idle = queue.is_idle(now);
@@ -252,7 +266,8 @@ impl<T> Queue<T> {
             unread: Vec::new(),
             ahead: 0,
             length: None,
-            expired: (0, Duration::ZERO),
+            expired: 0,
+            last_expiry: Duration::ZERO,
             last_turn: 0,
         }
     }
@@ -263,7 +278,7 @@ impl<T> Queue<T> {
     }
 
     fn is_idle(&self, now: Duration) -> bool {
-        let has_news = self.expired.0 > 0 && now < self.expired.1 + LIFETIME;
+        let has_news = self.expired > 0 && now < self.last_expiry + LIFETIME;
         self.waiting.is_empty() && self.in_flight.is_empty() && self.unread.is_empty() && !has_news
     }
 
@@ -274,7 +289,7 @@ impl<T> Queue<T> {
 
     /// Removes the first `count` waiting entries. Returns their number and their memory.
     fn remove_first(&mut self, count: usize) -> (usize, u64) {
-        let memory = self.waiting.drain(..count).map(|(_, cost, _)| cost).sum();
+        let memory = self.waiting.drain(..count).map(|entry| entry.cost).sum();
         self.waiting.shrink_to(2 * self.waiting.len());
         (count, memory)
     }

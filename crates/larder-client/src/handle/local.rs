@@ -379,7 +379,8 @@ impl LocalFileIdentity {
             return Ok(None);
         }
         let changed = (metadata.ctime(), metadata.ctime_nsec());
-        let millis = changed.0.saturating_mul(1000).saturating_add(changed.1 / 1_000_000);
+        let (seconds, nanos) = changed;
+        let millis = seconds.saturating_mul(1000).saturating_add(nanos / 1_000_000);
         let millis = UnixMillis(millis);
         let settled = now.since(millis) > TICK;
         Ok(Some(Self { file: (metadata.dev(), metadata.ino()), changed, settled }))

@@ -72,7 +72,7 @@ impl LazyMmap {
         let file = self.file.upgrade()?;
         let map = Arc::new(FileMmap::new(&file, self.bytes.clone())?);
         let weak = Arc::downgrade(&map);
-        file.companion(|_| FileMappings::default())?.0.lock().insert(map.start, map);
+        file.companion(|_| FileMappings::default())?.by_address.lock().insert(map.start, map);
         Some(weak)
     }
 }
@@ -83,7 +83,7 @@ impl Drop for LazyMmap {
         if let (Some(map), Some(file)) = (map, self.file.upgrade())
             && let Some(maps) = file.companion(|_| FileMappings::default())
         {
-            maps.0.lock().remove(&map.start);
+            maps.by_address.lock().remove(&map.start);
         }
     }
 }
@@ -91,11 +91,14 @@ impl Drop for LazyMmap {
 /// The memory mappings of one open file, keyed by address, and the record of its recently verified
 /// pages.
 #[derive(Debug, Default)]
-struct FileMappings(Mutex<BTreeMap<usize, Arc<FileMmap>>>, verified_pages::VerifiedPages);
+struct FileMappings {
+    by_address: Mutex<BTreeMap<usize, Arc<FileMmap>>>,
+    verified: verified_pages::VerifiedPages,
+}
 
 /// Returns the record of a file's recently verified pages.
 pub(crate) fn verified_pages(file: &OpenFile) -> Option<&verified_pages::VerifiedPages> {
-    file.companion(|_| FileMappings::default()).map(|maps| &maps.1)
+    file.companion(|_| FileMappings::default()).map(|maps| &maps.verified)
 }
 
 /// A read-only memory mapping of part of a file.

@@ -51,7 +51,8 @@ impl VerifiedPages {
             return true;
         }
         drop(state);
-        let age = clock.now().since(UnixMillis(changed.0 * 1_000 + changed.1 / 1_000_000));
+        let (seconds, nanos) = changed;
+        let age = clock.now().since(UnixMillis(seconds * 1_000 + nanos / 1_000_000));
         let is_good = verify();
         let mut state = self.0.lock();
         if is_good && age > SETTLED && state.changed == changed {

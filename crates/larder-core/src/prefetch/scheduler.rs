@@ -36,11 +36,18 @@ pub struct PrefetchScheduler {
     /// The predictor that both of them feed.
     pub stats: Arc<StatPredictor>,
     lanes: [Lane; PREDICTORS],
-    /// The number of the current period, and the account of each predictor.
-    accounts: Mutex<(u64, [WasteAccount; PREDICTORS])>,
+    accounts: Mutex<WasteAccounts>,
     released: Notify,
     fetched_bytes: Family<Labels, Counter>,
     unread_bytes: Family<Labels, Gauge>,
+}
+
+/// The waste of all predictors.
+#[derive(Debug, Default)]
+struct WasteAccounts {
+    /// The number of the current period.
+    period: u64,
+    by_predictor: [WasteAccount; PREDICTORS],
 }
 
 /// The state of one predictor.
@@ -55,7 +62,10 @@ struct Lane {
 
 /// One prefetch's part of the budget, released on drop.
 #[derive(Debug)]
-pub struct PrefetchPermit(Arc<PrefetchScheduler>, Predictor);
+pub struct PrefetchPermit {
+    scheduler: Arc<PrefetchScheduler>,
+    predictor: Predictor,
+}
 
 impl PrefetchScheduler {
     /// Returns how many bytes `predictor` may fetch: unlimited unless it has backed off.
@@ -147,7 +157,7 @@ impl PrefetchScheduler {
 
     /// Moves on to the monotonic time `now`. Call this on misses, so that warm reads need no clock.
     pub fn advance(&self, now: Duration) {
-        let (period, accounts) = &mut *self.accounts.lock();
+        let WasteAccounts { period, by_predictor: accounts } = &mut *self.accounts.lock();
         let now = now.as_secs() / PERIOD.as_secs();
         // No evidence is left after 64 halvings.
         for _ in (*period..now).take(64) {
@@ -172,12 +182,12 @@ impl PrefetchScheduler {
         let _admitting = self.accounts.lock();
         (self.room(predictor) > 0).then(|| {
             self.lanes[predictor as usize].in_flight.fetch_add(1, SeqCst);
-            PrefetchPermit(Arc::clone(self), predictor)
+            PrefetchPermit { scheduler: Arc::clone(self), predictor }
         })
     }
 
     fn update(&self, predictor: Predictor, change: impl FnOnce(&mut WasteAccount)) {
-        let account = &mut self.accounts.lock().1[predictor as usize];
+        let account = &mut self.accounts.lock().by_predictor[predictor as usize];
         change(account);
         self.lanes[predictor as usize].withheld.store(u64::MAX - account.allowance(), SeqCst);
     }
@@ -195,8 +205,8 @@ impl PrefetchPermit {
 
 impl Drop for PrefetchPermit {
     fn drop(&mut self) {
-        self.0.lanes[self.1 as usize].in_flight.fetch_sub(1, SeqCst);
-        self.0.released.notify_waiters();
+        self.scheduler.lanes[self.predictor as usize].in_flight.fetch_sub(1, SeqCst);
+        self.scheduler.released.notify_waiters();
     }
 }
 

@@ -108,8 +108,10 @@ impl Activity {
         let state = self.advanced();
         let now = now();
         let WaitSummary { times, current, peer, .. } = state.timeline.summary.clone();
-        let intervals = state.timeline.intervals.iter().flatten().map(|&(wait, start, end)| {
-            WaitInterval { wait, offset: start.saturating_sub(started), duration: end - start }
+        let intervals = state.timeline.intervals.iter().flatten().map(|charged| WaitInterval {
+            wait: charged.wait,
+            offset: charged.start.saturating_sub(started),
+            duration: charged.end - charged.start,
         });
         RequestReport {
             info,

@@ -46,7 +46,8 @@ fn overlapping_waits_are_charged_once() {
     timeline.advance(seconds(9), None);
     let expected = [(Wait::Store, 0, 1), (Wait::Client, 1, 4), (Wait::Store, 4, 6)];
     let expected = expected.map(|(wait, start, end)| (wait, seconds(start), seconds(end)));
-    assert_eq!(timeline.intervals.unwrap(), expected);
+    let intervals = timeline.intervals.unwrap().into_iter().map(|it| (it.wait, it.start, it.end));
+    assert_eq!(Vec::from_iter(intervals), expected);
     assert_eq!(timeline.summary.times.iter().sum::<Duration>(), seconds(6));
 }
 

@@ -48,7 +48,15 @@ pub(super) struct Timeline {
     /// The time up to which waits have been charged.
     charged_to: Duration,
     /// The start and end of each wait, if the request is traced.
-    pub(super) intervals: Option<Vec<(Wait, Duration, Duration)>>,
+    pub(super) intervals: Option<Vec<ChargedInterval>>,
+}
+
+/// A stretch of monotonic time that is charged to one wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ChargedInterval {
+    pub(super) wait: Wait,
+    pub(super) start: Duration,
+    pub(super) end: Duration,
 }
 
 impl Timeline {
@@ -116,8 +124,8 @@ impl Timeline {
         let Some(intervals) = self.intervals.as_mut().filter(|_| start < end) else { return };
         let has_room = intervals.len() < INTERVALS_MAX;
         match intervals.last_mut() {
-            Some(last) if last.0 == wait && start <= last.2 + MERGE_GAP => last.2 = end,
-            _ if has_room => intervals.push((wait, start, end)),
+            Some(last) if last.wait == wait && start <= last.end + MERGE_GAP => last.end = end,
+            _ if has_room => intervals.push(ChargedInterval { wait, start, end }),
             _ => {}
         }
     }

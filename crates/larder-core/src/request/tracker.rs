@@ -52,7 +52,16 @@ pub struct RequestTracker {
 #[derive(Default)]
 struct WaitingTable {
     next_id: u64,
-    requests: BTreeMap<u64, (RequestInfo, Duration, Activity)>,
+    requests: BTreeMap<u64, WaitingRequest>,
+}
+
+/// A request that has had to wait, and has not ended.
+#[derive(Clone)]
+struct WaitingRequest {
+    info: RequestInfo,
+    /// The monotonic time at which the request began.
+    started: Duration,
+    activity: Activity,
 }
 
 impl RequestTracker {
@@ -67,7 +76,9 @@ impl RequestTracker {
         let requests = self.waiting.lock().requests.clone();
         let mut reports: Vec<_> = requests
             .into_iter()
-            .map(|(id, (info, started, activity))| (started, id, activity.report(info, started)))
+            .map(|(id, WaitingRequest { info, started, activity })| {
+                (started, id, activity.report(info, started))
+            })
             .collect();
         reports.sort_by_key(|(started, ..)| *started);
         reports.into_iter().map(|(_, id, report)| (id, report)).collect()
@@ -102,7 +113,7 @@ impl RequestTracker {
         let mut table = self.waiting.lock();
         let id = table.next_id;
         table.next_id += 1;
-        table.requests.insert(id, (info, started, activity));
+        table.requests.insert(id, WaitingRequest { info, started, activity });
         id
     }
 
