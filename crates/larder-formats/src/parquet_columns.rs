@@ -69,9 +69,16 @@ struct ChunkFields {
     data: i64,
     dictionary: i64,
     length: i64,
-    offset_index: (i64, i64),
-    column_index: (i64, i64),
-    bloom_filter: (i64, i64),
+    offset_index: Span,
+    column_index: Span,
+    bloom_filter: Span,
+}
+
+/// A part of the file as the footer gives it, not yet validated.
+#[derive(Default)]
+struct Span {
+    start: i64,
+    length: i64,
 }
 
 impl RangeFinder {
@@ -107,12 +114,14 @@ impl RangeFinder {
             ([1, 3, 7], ThriftValue::Number(it)) => chunk.length = *it,
             ([1, 3, 9], ThriftValue::Number(it)) => chunk.data = *it,
             ([1, 3, 11], ThriftValue::Number(it)) => chunk.dictionary = *it,
-            ([1, 3, 14], ThriftValue::Number(it)) => chunk.bloom_filter = (*it, BLOOM_FILTER_GUESS),
-            ([1, 3, 15], ThriftValue::Number(it)) => chunk.bloom_filter.1 = *it,
-            ([1, 4], ThriftValue::Number(it)) => chunk.offset_index.0 = *it,
-            ([1, 5], ThriftValue::Number(it)) => chunk.offset_index.1 = *it,
-            ([1, 6], ThriftValue::Number(it)) => chunk.column_index.0 = *it,
-            ([1, 7], ThriftValue::Number(it)) => chunk.column_index.1 = *it,
+            ([1, 3, 14], ThriftValue::Number(it)) => {
+                chunk.bloom_filter = Span { start: *it, length: BLOOM_FILTER_GUESS }
+            }
+            ([1, 3, 15], ThriftValue::Number(it)) => chunk.bloom_filter.length = *it,
+            ([1, 4], ThriftValue::Number(it)) => chunk.offset_index.start = *it,
+            ([1, 5], ThriftValue::Number(it)) => chunk.offset_index.length = *it,
+            ([1, 6], ThriftValue::Number(it)) => chunk.column_index.start = *it,
+            ([1, 7], ThriftValue::Number(it)) => chunk.column_index.length = *it,
             ([1], ThriftValue::EndOfStruct) => self.end_chunk(),
             ([], ThriftValue::EndOfStruct) => {
                 self.ranges.extend(merge(std::mem::take(&mut self.row_group), GAP_MAX));
@@ -129,14 +138,15 @@ impl RangeFinder {
         self.ranges.extend([chunk.offset_index, chunk.column_index].into_iter().filter_map(range));
         if self.leaves.get(self.position) == Some(&true) {
             let start = [chunk.dictionary, chunk.data].into_iter().filter(|it| *it > 0).min();
-            self.row_group.extend(start.and_then(|start| range((start, chunk.length))));
+            self.row_group
+                .extend(start.and_then(|start| range(Span { start, length: chunk.length })));
             self.ranges.extend(range(chunk.bloom_filter));
         }
         self.position += 1;
     }
 }
 
-fn range((start, length): (i64, i64)) -> Option<ByteRange> {
+fn range(Span { start, length }: Span) -> Option<ByteRange> {
     let start = u64::try_from(start).ok()?;
     let length = u64::try_from(length).ok()?;
     (start > 0 && length > 0).then(|| ByteRange::new(start, start + length))

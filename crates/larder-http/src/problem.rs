@@ -14,7 +14,12 @@ pub(crate) type JsonReply<T> = Result<Json<T>, ApiError>;
 
 /// An error that a handler returns as its HTTP response.
 #[derive(Debug)]
-pub(crate) struct ApiError(Problem, LoggedError);
+pub(crate) struct ApiError {
+    /// What the client receives.
+    problem: Problem,
+    /// What the access log records.
+    logged: LoggedError,
+}
 
 /// Response extension that carries the error details for the access log.
 #[derive(Debug, Clone)]
@@ -25,22 +30,22 @@ impl ApiError {
     /// not logged.
     pub(crate) fn malformed(message: String) -> Self {
         let logged = LoggedError(ErrorKind::Invalid, "the request body is malformed".to_owned());
-        Self(Error::invalid(message).into(), logged)
+        Self { problem: Error::invalid(message).into(), logged }
     }
 }
 
 impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
         let logged = LoggedError(error.kind(), error.to_string());
-        Self(Problem::from(error), logged)
+        Self { problem: Problem::from(error), logged }
     }
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let retry_after = self.0.retry_after_s;
-        let mut response = (status_code(self.0.kind), Json(self.0)).into_response();
-        response.extensions_mut().insert(self.1);
+        let retry_after = self.problem.retry_after_s;
+        let mut response = (status_code(self.problem.kind), Json(self.problem)).into_response();
+        response.extensions_mut().insert(self.logged);
         if let Some(seconds) = retry_after {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
         }

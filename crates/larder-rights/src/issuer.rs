@@ -59,9 +59,15 @@ pub struct Issuer {
     settings: IssuerSettings,
     documents: Arc<dyn DocumentFetcher>,
     clock: Clock,
-    /// The cached public keys and the time of the last fetch attempt. The keys are retained while
-    /// the issuer is unavailable.
-    keys: Mutex<(Vec<Jwk>, Option<Duration>)>,
+    keys: Mutex<CachedKeys>,
+}
+
+/// An issuer's public keys, which are retained while the issuer is unavailable.
+#[derive(Debug, Default)]
+struct CachedKeys {
+    keys: Vec<Jwk>,
+    /// The time of the last attempt to fetch the keys, even if it failed.
+    fetched_at: Option<Duration>,
 }
 
 #[derive(Deserialize)]
@@ -166,7 +172,7 @@ impl Issuer {
         let find = |keys: &[Jwk]| {
             keys.iter().find(|it| id.is_none() || it.common.key_id.as_deref() == id).cloned()
         };
-        let (keys, fetched_at) = &mut *self.keys.lock().await;
+        let CachedKeys { keys, fetched_at } = &mut *self.keys.lock().await;
         let ttl = if find(keys).is_some() { KEYS_TTL } else { REFRESH_INTERVAL_MIN };
         if fetched_at.is_none_or(|fetched_at| self.clock.elapsed() >= fetched_at + ttl) {
             match self.fetch().await {

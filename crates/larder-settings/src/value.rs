@@ -56,13 +56,18 @@ setting_types! {
 
 /// Deserializes a string through `FromStr`, preserving that implementation's error message.
 #[doc(hidden)]
-pub struct FromStrVisitor<T>(pub PhantomData<T>, pub &'static str);
+pub struct FromStrVisitor<T> {
+    /// The type to parse.
+    pub target: PhantomData<T>,
+    /// Describes a valid value in error messages.
+    pub expected: &'static str,
+}
 
 impl<T: FromStr<Err = Error>> de::Visitor<'_> for FromStrVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.1)
+        f.write_str(self.expected)
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
@@ -77,7 +82,8 @@ macro_rules! parsed_setting_types {
         $($crate::setting_types!($kind => $word);
         impl<'de> serde::Deserialize<'de> for $kind {
             fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                from.deserialize_str($crate::FromStrVisitor(std::marker::PhantomData, $expected))
+                let target = std::marker::PhantomData;
+                from.deserialize_str($crate::FromStrVisitor { target, expected: $expected })
             }
         })*
     };

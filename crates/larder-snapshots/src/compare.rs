@@ -209,10 +209,10 @@ pub(crate) async fn diff(
         let Some(Difference { what, entry, why, drift }) = difference else { continue };
         listener.send_finding(what, entry.key.as_str(), why).await;
         let schema_change = (table_of(&entry).unwrap_or_default(), drift);
-        if !schema_change.1.is_empty()
-            && last.replace(schema_change.clone()).as_ref() != Some(&schema_change)
+        let (table, drift) = &schema_change;
+        if !drift.is_empty() && last.replace(schema_change.clone()).as_ref() != Some(&schema_change)
         {
-            listener.send_finding("schema", &schema_change.0, schema_change.1).await;
+            listener.send_finding("schema", table, drift.clone()).await;
         }
     }
     Ok(())

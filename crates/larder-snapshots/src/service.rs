@@ -71,6 +71,15 @@ pub struct Snapshots {
     lease: SnapshotLease,
 }
 
+/// What the name of a snapshot refers to. The snapshot need not exist.
+struct ResolvedSnapshot {
+    /// The origin mount.
+    record: MountRecord,
+    /// The store of the origin mount.
+    snapshot_store: SnapshotStore,
+    view: SnapshotView,
+}
+
 impl Snapshots {
     /// Opens the service and remounts the previously mounted snapshots, without contacting any
     /// store.
@@ -89,7 +98,7 @@ impl Snapshots {
         });
         filesystem.set_discoverer(Arc::downgrade(&snapshots) as _);
         for name in recorded.lines().flat_map(|line| SnapshotName::parse(&MountName::new(line)?)) {
-            if let Ok((record, _, view)) = snapshots.find(&name) {
+            if let Ok(ResolvedSnapshot { record, view, .. }) = snapshots.find(&name) {
                 snapshots.set_mounted(&name, &record, Some(view));
             }
         }
@@ -101,7 +110,7 @@ impl Snapshots {
         loop {
             self.filesystem.clock().sleep(POLL_INTERVAL).await;
             for name in self.mounted() {
-                if let Ok((record, snapshot_store, view)) = self.find(&name)
+                if let Ok(ResolvedSnapshot { record, snapshot_store, view }) = self.find(&name)
                     && let Ok(key) = key_of(&view.name)
                     && let Ok(manifest) = optional(snapshot_store.store.stat(&key).await)
                     && manifest.is_none_or(|it| it.length == 0)
@@ -140,7 +149,8 @@ impl Snapshots {
     /// Fails with `Denied` if the mount is read-only, `AlreadyExists` if the name is or was in use.
     pub fn check_creation<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            ensure_name_unused(&self.prepare_creation(name).await?.1, name.label()).await
+            let (_, snapshot_store) = self.prepare_creation(name).await?;
+            ensure_name_unused(&snapshot_store, name.label()).await
         })
     }
 
@@ -159,7 +169,7 @@ impl Snapshots {
 
     /// Removes the lease markers that a crash of this node left in the store of snapshot `name`.
     pub fn release_stale_lease<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move { self.lease.release_stale(&self.find(name)?.1).await })
+        Box::pin(async move { self.lease.release_stale(&self.find(name)?.snapshot_store).await })
     }
 
     /// Returns a snapshot's description, and mounts the snapshot.
@@ -167,7 +177,7 @@ impl Snapshots {
     /// Fails with `NotFound` if the snapshot does not exist; also the errors of the store.
     pub fn describe<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<SnapshotInfo>> {
         Box::pin(async move {
-            let (record, _, view) = self.find(name)?;
+            let ResolvedSnapshot { record, view, .. } = self.find(name)?;
             let info = view.manifest().await?.index.info.clone();
             self.set_mounted(name, &record, Some(view));
             Ok(info)
@@ -209,14 +219,16 @@ impl Snapshots {
                 Ok(())
             }
             SnapshotRequest::Verify(name) => {
-                let (.., view) = self.find(&SnapshotName::parse(&name)?)?;
+                let view = self.find(&SnapshotName::parse(&name)?)?.view;
                 listener.send_if_uncertain(&view.manifest().await?.index.info).await;
                 verify(&view, listener).await
             }
             SnapshotRequest::Diff(old, new) => {
-                let old = self.find(&SnapshotName::parse(&old)?)?.2;
+                let old = self.find(&SnapshotName::parse(&old)?)?.view;
                 listener.send_if_uncertain(&old.manifest().await?.index.info).await;
-                if let Ok((.., new)) = SnapshotName::parse(&new).and_then(|it| self.find(&it)) {
+                if let Ok(ResolvedSnapshot { view: new, .. }) =
+                    SnapshotName::parse(&new).and_then(|it| self.find(&it))
+                {
                     listener.send_if_uncertain(&new.manifest().await?.index.info).await;
                     let entries = new.manifest().await?.entries_from(&*new.store, "");
                     return diff(&old, &(Arc::new(new.clone()) as _), entries, listener).await;
@@ -231,7 +243,7 @@ impl Snapshots {
             }
             SnapshotRequest::Remove(name) => {
                 let name = SnapshotName::parse(&name)?;
-                let (record, snapshot_store, view) = self.find(&name)?;
+                let ResolvedSnapshot { record, snapshot_store, view } = self.find(&name)?;
                 self.filesystem.authorizer().check_writable(&record.name)?;
                 let removal = remove(&snapshot_store, &view.name).boxed();
                 self.lease.run_exclusive(&snapshot_store, &view.name, removal).await?;
@@ -240,7 +252,7 @@ impl Snapshots {
             }
             SnapshotRequest::Removal(name) => {
                 let name = SnapshotName::parse(&name)?;
-                let (record, snapshot_store, view) = self.find(&name)?;
+                let ResolvedSnapshot { record, snapshot_store, view } = self.find(&name)?;
                 self.filesystem.authorizer().check_writable(&record.name)?;
                 listener
                     .send(SnapshotEvent::Removal(plan_removal(&snapshot_store, &view.name).await?))
@@ -279,7 +291,8 @@ impl Snapshots {
     }
 
     async fn check_versioning(&self, snapshot: &MountName) -> Result<()> {
-        match self.find(&SnapshotName::parse(snapshot)?)?.1.mounted.is_unversioned().await {
+        let found = self.find(&SnapshotName::parse(snapshot)?)?;
+        match found.snapshot_store.mounted.is_unversioned().await {
             true => Err(Error::unsupported("the bucket has no history: versioning is off")),
             false => Ok(()),
         }
@@ -288,7 +301,7 @@ impl Snapshots {
     /// Checks whether this node can create the snapshot `name`. Returns the mount to take the
     /// snapshot of, and its store.
     async fn prepare_creation(&self, name: &SnapshotName) -> Result<(MountRecord, SnapshotStore)> {
-        let (record, snapshot_store, _) = self.find(name)?;
+        let ResolvedSnapshot { record, snapshot_store, .. } = self.find(name)?;
         self.filesystem.authorizer().check_writable(&record.name)?;
         if PinnedManifestId::of(&self.state, &record, name.label()).id().await.is_some() {
             return Err(name_taken(name.label()));
@@ -297,7 +310,7 @@ impl Snapshots {
     }
 
     /// Resolves a snapshot name to its origin mount, that mount's store, and the snapshot's view.
-    fn find(&self, snapshot: &SnapshotName) -> Result<(MountRecord, SnapshotStore, SnapshotView)> {
+    fn find(&self, snapshot: &SnapshotName) -> Result<ResolvedSnapshot> {
         let is_ordinary = |record: &MountRecord| record.kind != StoreKind::Snapshot;
         let invalid = || SnapshotName::invalid(snapshot.mount_name());
         if self.filesystem.mount(snapshot.mount_name()).is_ok_and(|it| is_ordinary(&it)) {
@@ -310,7 +323,7 @@ impl Snapshots {
             pinned_id: Some(PinnedManifestId::of(&self.state, &record, snapshot.label())),
             ..snapshot_store.view(snapshot.label())
         };
-        Ok((record, snapshot_store, view))
+        Ok(ResolvedSnapshot { record, snapshot_store, view })
     }
 
     fn mounted(&self) -> Vec<SnapshotName> {
@@ -347,7 +360,9 @@ impl Snapshots {
 impl SnapshotDiscoverer for Snapshots {
     fn discover(&self, name: SnapshotName) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let Ok((record, snapshot_store, view)) = self.find(&name) else { return Ok(()) };
+            let Ok(ResolvedSnapshot { record, snapshot_store, view }) = self.find(&name) else {
+                return Ok(());
+            };
             let view = SnapshotView { store: snapshot_store.mounted.foreground(), ..view };
             if optional(view.manifest().await)?.is_some() {
                 self.set_mounted(&name, &record, Some(view));

@@ -123,8 +123,10 @@ async fn latest_metadata(
             read_metadata(reader, &candidate).await?;
         tables.push((last_updated_ms, table_uuid, candidate));
     }
-    let current = tables.iter().max_by_key(|it| it.0).map(|it| it.1.clone());
-    Ok(tables.into_iter().find(|it| Some(&it.1) == current.as_ref()).map(|it| it.2))
+    let latest = tables.iter().max_by_key(|(updated_ms, ..)| *updated_ms);
+    let current = latest.map(|(_, uuid, _)| uuid.clone());
+    let found = tables.into_iter().find(|(_, uuid, _)| Some(uuid) == current.as_ref());
+    Ok(found.map(|(.., path)| path))
 }
 
 /// Resolves the current snapshot of one metadata file.

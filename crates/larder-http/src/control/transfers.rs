@@ -15,21 +15,24 @@ use crate::{extract::PathParam, problem::JsonReply};
 pub(super) struct Transfers(Arc<Mutex<HashMap<String, TransferProgress>>>);
 
 /// Removes a transfer from the list when it ends or is cancelled.
-struct Registration<'a>(&'a Transfers, String);
+struct Registration<'a> {
+    transfers: &'a Transfers,
+    destination: String,
+}
 
 impl Transfers {
     /// Runs `transfer`, and shows its progress meanwhile.
     pub(super) async fn run<T>(&self, to: &Path, transfer: impl Future<Output = T>) -> T {
         let progress = TransferProgress::default();
-        let registration = Registration(self, to.to_string());
-        self.0.lock().insert(registration.1.clone(), progress.clone());
+        let registration = Registration { transfers: self, destination: to.to_string() };
+        self.0.lock().insert(registration.destination.clone(), progress.clone());
         progress.scope(transfer).await
     }
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().remove(&self.1);
+        self.transfers.0.lock().remove(&self.destination);
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 use larder_core::{Clock, Credentials, Result, SnapshotName, UnixMillis};
 use parking_lot::{Mutex, RwLock};
 
-use super::{AuthMethod, Identity, NamedKey};
+use super::{AuthMethod, Identity, NamedKey, ParsedSession};
 use crate::{Policy, key_store::KeyRecord, session::Session};
 
 /// The named keys whose permissions apply to callers who do not sign requests. If no default key is
@@ -202,7 +202,8 @@ impl AccessControl {
         let Some(session) = session else { return Ok(identity) };
         let policy =
             session.policy.as_ref().map(|text| Policy::parse(text, identity.name(), "session"));
-        Ok(self.find(identity.auth_method.clone(), Some(Arc::new((session, policy.transpose()?)))))
+        let session = ParsedSession { session, policy: policy.transpose()? };
+        Ok(self.find(identity.auth_method.clone(), Some(Arc::new(session))))
     }
 
     /// Resolves `identity` against the current keys. Returns `None` if they have not changed.
@@ -211,11 +212,7 @@ impl AccessControl {
             .then(|| self.find(identity.auth_method.clone(), identity.session.clone()))
     }
 
-    fn find(
-        &self,
-        auth_method: AuthMethod,
-        session: Option<Arc<(Session, Option<Policy>)>>,
-    ) -> Arc<Identity> {
+    fn find(&self, auth_method: AuthMethod, session: Option<Arc<ParsedSession>>) -> Arc<Identity> {
         let keys = self.keys();
         let key = match &auth_method {
             AuthMethod::Credentials(credentials) => keys
@@ -225,8 +222,10 @@ impl AccessControl {
             AuthMethod::Name(name) => keys.by_name.get(name),
             AuthMethod::Owner => None,
         };
-        let assumed_by =
-            session.as_ref().and_then(|it| Some((&it.0, &it.0.assumed_by.as_ref()?.0)));
+        let assumed_by = session.as_ref().and_then(|parsed| {
+            let (access_key, _) = parsed.session.assumed_by.as_ref()?;
+            Some((&parsed.session, access_key))
+        });
         let assumer = assumed_by.and_then(|(_, assumer)| keys.by_access_key.get(assumer));
         let timed_assumer = assumer.filter(|it| it.policy.depends_on_time()).cloned();
         let key = key.filter(|key| {

@@ -43,10 +43,18 @@ pub struct Identity {
     /// `None` if the key does not exist, has been removed, or is suspended.
     key: Option<Arc<NamedKey>>,
     is_suspended: bool,
-    session: Option<Arc<(Session, Option<Policy>)>>,
+    session: Option<Arc<ParsedSession>>,
     /// The key that assumed this identity's key as a role. Only set if its permission to do so
     /// depends on the current time.
     timed_assumer: Option<Arc<NamedKey>>,
+}
+
+/// The session of temporary credentials, with its policy parsed.
+#[derive(Debug)]
+struct ParsedSession {
+    session: Session,
+    /// The session policy, which further restricts the permissions.
+    policy: Option<Policy>,
 }
 
 /// How an identity was authenticated.
@@ -121,7 +129,7 @@ impl Identity {
 
     /// Returns the session, if the caller uses temporary credentials.
     pub fn session(&self) -> Option<&Session> {
-        self.session.as_ref().map(|it| &it.0)
+        self.session.as_ref().map(|parsed| &parsed.session)
     }
 
     /// Returns whether the session, or the grace period of rotated credentials, has expired.
@@ -208,7 +216,7 @@ impl Identity {
     }
 
     fn session_policy(&self) -> Option<&Policy> {
-        self.session.as_ref()?.1.as_ref()
+        self.session.as_ref()?.policy.as_ref()
     }
 
     fn policies(&self) -> impl Iterator<Item = &Policy> {

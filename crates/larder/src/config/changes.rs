@@ -17,15 +17,23 @@ use super::{
 #[derive(Debug, Clone)]
 pub(crate) struct SettingChange {
     section: &'static Section,
-    /// The setting with its old and new value, or `None` for a list of tables.
-    setting: Option<(&'static Field, Option<Value>, Option<Value>)>,
+    /// `None` for a list of tables.
+    setting: Option<ChangedValue>,
+}
+
+/// A setting with its old and its new value, each `None` if it is not set.
+#[derive(Debug, Clone)]
+struct ChangedValue {
+    field: &'static Field,
+    old: Option<Value>,
+    new: Option<Value>,
 }
 
 impl SettingChange {
     /// Returns the key, such as `memory_budget`, `s3.listen` or `[[sync]]`.
     pub(crate) fn key(&self) -> String {
         match &self.setting {
-            Some((field, ..)) => self.section.key(field),
+            Some(ChangedValue { field, .. }) => self.section.key(field),
             None => format!("[[{}]]", self.section.name),
         }
     }
@@ -39,7 +47,9 @@ impl fmt::Display for SettingChange {
             None => "not set".to_owned(),
         };
         match &self.setting {
-            Some((_, old, new)) => write!(f, "{}: {} -> {}", self.key(), shown(old), shown(new)),
+            Some(ChangedValue { old, new, .. }) => {
+                write!(f, "{}: {} -> {}", self.key(), shown(old), shown(new))
+            }
             None => write!(f, "{}: changed", self.key()),
         }
     }
@@ -55,8 +65,10 @@ impl ConfigLayers {
             if let (Shape::Root | Shape::One, [old], [new]) = (section.shape, old, new) {
                 let changed = section.fields.iter().filter(|field| differs(field, old, new));
                 changes.extend(changed.map(|field| {
-                    let value = |table: &ConfigTable| Some(table.get(field.name)?.0.clone());
-                    SettingChange { section, setting: Some((field, value(old), value(new))) }
+                    let value =
+                        |table: &ConfigTable| table.get(field.name).map(|(value, _)| value.clone());
+                    let setting = ChangedValue { field, old: value(old), new: value(new) };
+                    SettingChange { section, setting: Some(setting) }
                 }));
                 continue;
             }
@@ -73,7 +85,7 @@ impl ConfigLayers {
     /// Returns whether the file sets what `change` is about.
     pub(crate) fn is_set_by_file(&self, change: &SettingChange) -> bool {
         let tables = self.tables_of(change.section.name);
-        let Some((field, ..)) = &change.setting else { return !tables.is_empty() };
+        let Some(ChangedValue { field, .. }) = &change.setting else { return !tables.is_empty() };
         tables.iter().any(|it| matches!(it.get(field.name), Some((_, ConfigSource::File { .. }))))
     }
 
@@ -81,7 +93,7 @@ impl ConfigLayers {
     pub(crate) fn revert(&mut self, change: &SettingChange, old: &Self) {
         let name = change.section.name;
         let tables = old.tables_of(change.section.name);
-        let Some((field, ..)) = &change.setting else {
+        let Some(ChangedValue { field, .. }) = &change.setting else {
             self.clear(name);
             return tables.iter().for_each(|table| self.push(name, table.clone()));
         };

@@ -18,7 +18,10 @@ use writer::LogWriter;
 /// Handle for all stderr output of the server. Dropping it waits briefly for queued lines to be
 /// written.
 #[derive(Debug)]
-pub(crate) struct LogGuard(LogWriter, LogLevelHandle);
+pub(crate) struct LogGuard {
+    writer: LogWriter,
+    level: LogLevelHandle,
+}
 
 /// Changes the log level of the running process.
 #[derive(Debug, Clone)]
@@ -33,18 +36,18 @@ impl LogLevelHandle {
 
 impl LogGuard {
     pub(crate) fn level(&self) -> LogLevelHandle {
-        self.1.clone()
+        self.level.clone()
     }
 
     /// Prints a plain message, in order with the log lines.
     pub(crate) fn print(&self, text: &str) {
-        let _ = self.0.clone().write_all(format!("{text}\n").as_bytes());
+        let _ = self.writer.clone().write_all(format!("{text}\n").as_bytes());
     }
 }
 
 impl Drop for LogGuard {
     fn drop(&mut self) {
-        self.0.drain();
+        self.writer.drain();
     }
 }
 
@@ -55,7 +58,7 @@ pub(crate) fn start(level: &str, format: LogFormat) -> CliResult<LogGuard> {
         CliError::failed(format!("failed to start the logging thread: {error}"))
     })?;
     let written = lines.clone();
-    let log = LogGuard(lines.clone(), LogLevelHandle(level));
+    let log = LogGuard { writer: lines.clone(), level: LogLevelHandle(level) };
     // The subscriber reports its own errors with `eprintln!`, which panics if stderr is closed.
     let subscriber = tracing_subscriber::registry().with(filter);
     let output = tracing_subscriber::fmt::layer()

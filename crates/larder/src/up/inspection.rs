@@ -49,7 +49,7 @@ pub(super) struct Inspector {
     reloader: Arc<Reloader>,
     components: ServerComponents,
     /// The last configuration file that was valid, and when. Locked for a whole inspection.
-    validated: Arc<Mutex<Option<(FileStamp, Duration)>>>,
+    validated: Arc<Mutex<Option<Validation>>>,
     /// `None` before the first inspection.
     failed: watch::Sender<Option<Vec<Check>>>,
     mount: Option<MountWatch>,
@@ -57,8 +57,21 @@ pub(super) struct Inspector {
     pub(super) fuse_features: parking_lot::Mutex<Vec<FuseFeature>>,
 }
 
-/// A file's inode number, length and modification time.
-type FileStamp = Option<(u64, u64, SystemTime)>;
+/// The metadata that changes when a file is edited or replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    length: u64,
+    modified: SystemTime,
+}
+
+/// A successful validation of the configuration file.
+#[derive(Debug, Clone, Copy)]
+struct Validation {
+    /// `None` if there is no file, or its metadata is unreadable.
+    stamp: Option<FileStamp>,
+    at: Duration,
+}
 
 /// Whether an inspection trusts a recent validation of the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +88,8 @@ impl Inspector {
         mount: Option<MountWatch>,
     ) -> Arc<Self> {
         let clock = components.filesystem.clock().clone();
-        let validated = Arc::new(Mutex::new(Some((stamp(&reloader.running()), clock.elapsed()))));
+        let validation = Validation { stamp: stamp(&reloader.running()), at: clock.elapsed() };
+        let validated = Arc::new(Mutex::new(Some(validation)));
         let this = Arc::new(Self {
             reloader,
             components,
@@ -131,20 +145,20 @@ impl Inspector {
     fn check_config(
         &self,
         running: &EffectiveConfig,
-        validated: &mut Option<(FileStamp, Duration)>,
+        validated: &mut Option<Validation>,
         depth: Depth,
     ) -> Vec<Check> {
         let stamp = stamp(running);
         let now = self.components.filesystem.clock().elapsed();
         let is_known =
-            validated.is_some_and(|(valid, at)| valid == stamp && now < at + CONFIG_INTERVAL);
+            validated.is_some_and(|last| last.stamp == stamp && now < last.at + CONFIG_INTERVAL);
         // Reading a pipe or a terminal again would wait, or take somebody else's input.
         let is_stream = running.file.iter().flat_map(fs::metadata).any(|it| !it.is_file());
         if depth == Depth::Routine && (is_known || is_stream) {
             return Vec::new();
         }
         let pending = self.reloader.read_plan().map(|it| it.changes);
-        *validated = pending.is_ok().then_some((stamp, now));
+        *validated = pending.is_ok().then_some(Validation { stamp, at: now });
         let mut checks = describe_pending(pending);
         if let Some(file) = running.absolute_file().filter(|_| checks.is_empty()) {
             let finding = format!("{} is in effect", file.display());
@@ -200,7 +214,7 @@ pub(super) fn describe_pending(pending: Result<Vec<SettingChange>>) -> Vec<Check
     }
 }
 
-fn stamp(running: &EffectiveConfig) -> FileStamp {
+fn stamp(running: &EffectiveConfig) -> Option<FileStamp> {
     let file = fs::metadata(running.file.as_ref()?).ok()?;
-    Some((file.ino(), file.len(), file.modified().ok()?))
+    Some(FileStamp { inode: file.ino(), length: file.len(), modified: file.modified().ok()? })
 }

@@ -65,7 +65,7 @@ pub(super) fn check_change(new: &EffectiveConfig, running: &Predecessor) -> Resu
         let sized = |capacity| DirectoryOptions { path: cache.path.clone(), capacity }.check();
         cache.size().map_or(Ok(()), sized)?;
     }
-    for (name, flag, address) in listeners(config) {
+    for Listener { name, flag, address } in listeners(config) {
         let is_own = |error: &io::Error| {
             error.kind() == ErrorKind::AddrInUse && running.ports.contains(&address.port())
         };
@@ -142,10 +142,26 @@ pub(crate) fn check(config: &Config) -> Result<()> {
     open_stores(config, &seams)?.iter().try_for_each(|store| own.check(&store.record))
 }
 
-/// Returns the name, the flag and the address of each listener.
-fn listeners(config: &Config) -> Vec<(&'static str, &'static str, SocketAddr)> {
-    let peer = config.cluster.listen.map(|it| ("peer", "--peer-listen", it.0));
-    let fixed = [("S3", "--s3", config.s3.listen.0), ("HTTP", "--http", config.http.listen.0)];
+/// A socket on which the server accepts connections.
+struct Listener {
+    /// What messages call the listener.
+    name: &'static str,
+    /// The flag that sets the address.
+    flag: &'static str,
+    address: SocketAddr,
+}
+
+/// Returns the configured listeners.
+fn listeners(config: &Config) -> Vec<Listener> {
+    let peer = config.cluster.listen.map(|listen| Listener {
+        name: "peer",
+        flag: "--peer-listen",
+        address: listen.0,
+    });
+    let fixed = [
+        Listener { name: "S3", flag: "--s3", address: config.s3.listen.0 },
+        Listener { name: "HTTP", flag: "--http", address: config.http.listen.0 },
+    ];
     fixed.into_iter().chain(peer).collect()
 }
 
@@ -155,9 +171,14 @@ fn check_listeners(config: &Config) -> Result<()> {
         wide.ip() == other.ip() || (wide.ip().is_unspecified() && wide.is_ipv4() == other.is_ipv4())
     };
     let all = listeners(config);
-    for (at, (name, _, one)) in all.iter().enumerate().filter(|(_, it)| it.2.port() != 0) {
-        let mut same_port = all[..at].iter().filter(|it| it.2.port() == one.port());
-        if let Some((first, ..)) = same_port.find(|it| includes(one, &it.2) || includes(&it.2, one))
+    for (at, Listener { name, address: one, .. }) in all.iter().enumerate() {
+        let competes = |other: &SocketAddr| {
+            one.port() != 0
+                && other.port() == one.port()
+                && (includes(one, other) || includes(other, one))
+        };
+        if let Some(Listener { name: first, .. }) =
+            all[..at].iter().find(|earlier| competes(&earlier.address))
         {
             return Err(Error::invalid(format!(
                 "the {first} and {name} listeners both have port {}; use a different port for each",
