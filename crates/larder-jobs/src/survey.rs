@@ -40,9 +40,14 @@ pub(crate) struct Survey<'a> {
     files: Vec<(ListEntry, Weight)>,
 }
 
-/// How many others a file or a branch stands for, and the probe that has found it.
+/// The weight of a file or a branch in the sample.
 #[derive(Clone, Copy)]
-struct Weight(f64, Option<usize>);
+struct Weight {
+    /// How many files or branches this one stands for.
+    factor: f64,
+    /// The probe that has found the file or branch, if any.
+    probe: Option<usize>,
+}
 
 /// The keys with a prefix that follow `after`.
 #[derive(Clone)]
@@ -71,20 +76,21 @@ impl<'a> Survey<'a> {
             let status = filesystem.stat(caller, StatRequest::new(path.clone())).await?.status;
             this.files.push((
                 ListEntry { key: path.key, status, storage_class: None },
-                Weight(1.0, None),
+                Weight { factor: 1.0, probe: None },
             ));
         }
-        this.files.retain(|it| it.0.status.length > 0 || !it.0.key.as_str().ends_with('/'));
+        this.files.retain(|(file, _)| file.status.length > 0 || !file.key.as_str().ends_with('/'));
         Ok(this)
     }
 
     /// Returns the path of one file of the directory.
     pub(crate) fn any_file(&self) -> Option<Path> {
-        Some(Path::new(self.mount.clone(), self.files.get(self.files.len() / 2)?.0.key.clone()))
+        let (file, _) = self.files.get(self.files.len() / 2)?;
+        Some(Path::new(self.mount.clone(), file.key.clone()))
     }
 
     pub(crate) fn bytes(&self) -> f64 {
-        self.files.iter().map(|(file, weight)| file.status.length as f64 * weight.0).sum()
+        self.files.iter().map(|(file, weight)| file.status.length as f64 * weight.factor).sum()
     }
 
     /// Asks a zone's owners of the files. If those are many, each is chosen by the bytes it stands
@@ -92,12 +98,12 @@ impl<'a> Survey<'a> {
     pub(crate) async fn report(&self, zone: &Zone) -> Result<DatasetReport> {
         let bytes = self.bytes();
         let random = Random::new();
-        let listed: f64 = self.files.iter().map(|it| it.0.status.length as f64).sum();
+        let listed: f64 = self.files.iter().map(|(file, _)| file.status.length as f64).sum();
         let count = self.files.len() as f64;
         let most = (CHECKED_BYTES_MAX / listed * count).clamp(PROBES as f64, CHECKED_MAX as f64);
         let step = if count > most { bytes / most } else { 0.0 };
         let mut checks = Vec::new();
-        for (file, Weight(weight, probe)) in &self.files {
+        for (file, Weight { factor: weight, probe }) in &self.files {
             let length = file.status.length as f64;
             if length * weight > step * (random.next() as f64 / u64::MAX as f64) {
                 checks.push(async move {
@@ -124,11 +130,11 @@ impl<'a> Survey<'a> {
             variance += residual * residual * (1.0 - 1.0 / weight);
         }
         variance += probes.iter().map(|it| it * it).sum::<f64>();
-        let is_size_estimated = self.files.iter().any(|it| it.1.0 > 1.0);
+        let is_size_estimated = self.files.iter().any(|(_, weight)| weight.factor > 1.0);
         // A sample without any spread may still have missed this much.
         let unseen = if is_size_estimated { 1.0 / PROBES as f64 } else { 3.0 * step / total };
         Ok(DatasetReport {
-            files: self.files.iter().map(|it| it.1.0).sum::<f64>() as u64,
+            files: self.files.iter().map(|(_, weight)| weight.factor).sum::<f64>() as u64,
             bytes: bytes as u64,
             is_size_estimated,
             checked_files: checked.len() as u64,
@@ -172,7 +178,7 @@ impl<'a> Survey<'a> {
 
     async fn explore(&mut self, prefix: String) -> Result<()> {
         let mut start = ListStart::Beginning;
-        let weight = Weight(1.0, None);
+        let weight = Weight { factor: 1.0, probe: None };
         let random = Random::new();
         while self.files.len() < LISTED_MAX {
             let page = self.list(&prefix, start, 1_000).await?;
@@ -180,14 +186,15 @@ impl<'a> Survey<'a> {
             let Some(token) = page.next.clone() else { return Ok(()) };
             start = ListStart::Token(token);
         }
-        let after = self.files[self.files.len() - 1].0.key.to_string();
+        let (last, _) = &self.files[self.files.len() - 1];
+        let after = last.key.to_string();
         let mut level = vec![Branch { prefix, after, weight }];
         while !level.is_empty() {
             for (files, mut branches) in
                 try_join_all(level.drain(..).map(|it| self.split(it))).await?
             {
                 self.files.extend(files);
-                if branches.first().is_some_and(|it| it.weight.1.is_some()) {
+                if branches.first().is_some_and(|branch| branch.weight.probe.is_some()) {
                     branches = choose(&branches, 1, &random);
                 }
                 level.extend(branches);
@@ -233,11 +240,9 @@ fn choose(all: &[Branch], count: usize, random: &Random) -> Vec<Branch> {
     let offset = random.below(all.len() as u64) as usize;
     let take = |number: usize| {
         let branch = all[(offset + number * all.len()) / count].clone();
-        let Weight(weight, probe) = branch.weight;
-        Branch {
-            weight: Weight(weight * all.len() as f64 / count as f64, probe.or(Some(number))),
-            ..branch
-        }
+        let factor = branch.weight.factor * all.len() as f64 / count as f64;
+        let probe = branch.weight.probe.or(Some(number));
+        Branch { weight: Weight { factor, probe }, ..branch }
     };
     (0..count).map(take).collect()
 }

@@ -103,7 +103,8 @@ pub(crate) async fn plan(
             // restart or by another node. Every listing of a directory reports them again, so
             // deduplicate.
             if let Some((last, _)) = ranges.last_mut().filter(|_| !skipped.is_empty()) {
-                let reported = registry.with_job(id, |known| known.table.totals(round).2.errors);
+                let reported =
+                    registry.with_job(id, |known| known.table.totals(round).counters.errors);
                 skipped
                     .retain(|fault| !reported.iter().flatten().any(|reported| reported == fault));
                 last.omitted = std::mem::take(&mut skipped);

@@ -45,8 +45,13 @@ struct PendingRecords {
     same: Vec<(String, VersionDigest)>,
 }
 
-/// The current batch of ledger entries, and the last key that it covers.
-type LedgerBatch = Option<(HashMap<String, VersionDigest>, Coverage)>;
+/// Consecutive entries of the ledger, read at once.
+struct LedgerBatch {
+    /// The entries that have not been used yet, by key.
+    digests: HashMap<String, VersionDigest>,
+    /// The last key that the batch covers.
+    coverage: Coverage,
+}
 
 /// How the step for one item begins.
 enum StepStart {
@@ -324,7 +329,7 @@ impl JobRunner {
     /// Returns the recorded failures of earlier rounds.
     fn failed_before(&self, round: u8) -> Vec<JobError> {
         let faults = |known: &TrackedJob| {
-            (FIRST..round).flat_map(|it| known.table.totals(it).2.errors).collect()
+            (FIRST..round).flat_map(|it| known.table.totals(it).counters.errors).collect()
         };
         self.scheduler.registry.with_job(&self.job.id, faults).unwrap_or_default()
     }
@@ -386,7 +391,7 @@ impl JobRunner {
         &self,
         item: &MergedEntry,
         range: &KeyRange,
-        batch: &mut LedgerBatch,
+        batch: &mut Option<LedgerBatch>,
     ) -> Option<VersionDigest> {
         let is_needed =
             range.round == REMOVE_SOURCES || (range.round == FIRST && item.to.is_some());
@@ -396,7 +401,7 @@ impl JobRunner {
             return Some(copied);
         }
         let is_behind = |reach: &Coverage| matches!(reach, Coverage::Key(last) if key > last);
-        if batch.as_ref().is_none_or(|(_, reach)| is_behind(reach)) {
+        if batch.as_ref().is_none_or(|batch| is_behind(&batch.coverage)) {
             let scheduler = Arc::clone(&self.scheduler);
             let pair = self.work.task().ledger_pair?;
             let first = key.clone();
@@ -404,9 +409,10 @@ impl JobRunner {
             let read = move || scheduler.ledger.read_batch(pair, &first, end.as_deref());
             let known = tokio::task::spawn_blocking(read).await.unwrap_or_default();
             let last = known.keys().max().filter(|_| known.len() == BATCH_MAX).cloned();
-            *batch = Some((known, last.map_or(Coverage::End, Coverage::Key)));
+            let coverage = last.map_or(Coverage::End, Coverage::Key);
+            *batch = Some(LedgerBatch { digests: known, coverage });
         }
-        batch.as_mut()?.0.remove(key)
+        batch.as_mut()?.digests.remove(key)
     }
 
     fn may_finish(&self, range: &KeyRange, steps: &RunningSteps) -> bool {

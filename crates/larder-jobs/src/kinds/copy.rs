@@ -16,7 +16,7 @@ use crate::{
     },
     state::{
         ledger::LocationPair,
-        range_table::RangeTable,
+        range_table::{RangeTable, RoundTotals},
         rounds::{COPY_DEFERRED, FIRST, REMOVE_SOURCES, SECOND},
     },
     task::{
@@ -73,11 +73,11 @@ impl Kind for CopyFiles {
         }
         context.check_writable(to)?;
         if removes_extra.is_some() {
-            refuse_snapshot_folder(to, &target.1).await?;
+            refuse_snapshot_folder(to, &target.uri).await?;
         }
         if *moves {
             context.check_writable(from)?;
-            refuse_snapshot_folder(from, &source.1).await?;
+            refuse_snapshot_folder(from, &source.uri).await?;
         }
         let Some(name) = &context.job.options.backup_dir else { return Ok(()) };
         let backup = canonical_location(name, context).await?;
@@ -86,7 +86,7 @@ impl Kind for CopyFiles {
                 return Err(refuse_backup_nesting(name, other));
             }
         }
-        refuse_snapshot_folder(name, &backup.1).await?;
+        refuse_snapshot_folder(name, &backup.uri).await?;
         context.check_writable(name)
     }
 
@@ -146,7 +146,7 @@ impl FileWork for CopyWork {
         else {
             return None;
         };
-        let (files, _, first) = table.totals(FIRST);
+        let RoundTotals { files, counters: first, .. } = table.totals(FIRST);
         let JobCounters { extra_files, destination_files: there_files, failed_files, .. } = first;
         let too_many = |limit: String| {
             format!(

@@ -51,8 +51,8 @@ pub(crate) trait Kind: Send + Sync {
 
     /// Combines the counters of all rounds for the job's report.
     fn counters(&self, table: &RangeTable) -> JobCounters {
-        let mut counters = table.totals(FIRST).2;
-        (SECOND..FINISHED).for_each(|round| counters.add(&table.totals(round).2));
+        let mut counters = table.totals(FIRST).counters;
+        (SECOND..FINISHED).for_each(|round| counters.add(&table.totals(round).counters));
         counters
     }
 }

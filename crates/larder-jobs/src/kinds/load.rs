@@ -122,8 +122,8 @@ impl Kind for Load {
     }
 
     fn counters(&self, table: &RangeTable) -> JobCounters {
-        let mut counters = table.totals(FIRST).2;
-        let JobCounters { fetched_bytes, errors, .. } = table.totals(SECOND).2;
+        let mut counters = table.totals(FIRST).counters;
+        let JobCounters { fetched_bytes, errors, .. } = table.totals(SECOND).counters;
         counters.fetched_bytes += fetched_bytes;
         errors
             .into_iter()
@@ -132,7 +132,7 @@ impl Kind for Load {
         // 0.3.0 counts in the second round.
         let is_complete = |round: &u8| table.coverage(*round, true) == Coverage::End;
         if let Some(last) = [COUNT_UNCACHED, SECOND].into_iter().find(is_complete) {
-            counters.not_kept_bytes = table.totals(last).2.not_kept_bytes;
+            counters.not_kept_bytes = table.totals(last).counters.not_kept_bytes;
         }
         counters
     }
@@ -150,12 +150,14 @@ impl FileWork for Loader {
     }
 
     fn round_blocker(&self, _round: u8, table: &RangeTable) -> Option<JobError> {
-        check_room(table.totals(FIRST).1, self.room.as_ref()).err().map(|it| JobError::new("", &it))
+        check_room(table.totals(FIRST).bytes, self.room.as_ref())
+            .err()
+            .map(|it| JobError::new("", &it))
     }
 
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
         // A node that takes no range reports no evictions, and its part of the room may overflow.
-        let is_tight = || self.current_room().is_some_and(|it| first.bytes > it.0 / 4);
+        let is_tight = || self.current_room().is_some_and(|(room, _)| first.bytes > room / 4);
         let is_needed = match round {
             SECOND => first.ranges_after_loss > 0,
             COUNT_UNCACHED if first.ranges_after_loss + first.evicted_pages > 0 => true,
@@ -353,7 +355,7 @@ fn part_length(throttle: &Throttle) -> u64 {
 
 /// Fails if `bytes` exceed the room for a load.
 pub(crate) fn check_room(bytes: u64, room: Option<&(u64, String)>) -> Result<()> {
-    let Some((room, limit)) = room.filter(|it| bytes > it.0) else { return Ok(()) };
+    let Some((room, limit)) = room.filter(|(room, _)| bytes > *room) else { return Ok(()) };
     let bytes = ByteSize(bytes);
     let room = ByteSize(*room);
     Err(Error::internal(format!("{bytes} {TOO_LARGE} {limit}, {room}; load fewer, or make room")))

@@ -49,7 +49,8 @@ impl Kind for Remove {
 
     async fn validate(&self, context: &JobContext) -> Result<()> {
         context.check_writable(&self.path)?;
-        refuse_snapshot_folder(&self.path, &canonical_location(&self.path, context).await?.1).await
+        let location = canonical_location(&self.path, context).await?;
+        refuse_snapshot_folder(&self.path, &location.uri).await
     }
 
     fn open(&self, context: &JobContext) -> Result<Work> {

@@ -49,7 +49,9 @@ impl Move {
         let job = &context.job;
         let resolve = async |name: &str| {
             let by_name = |_| format!("{}/", name.trim_end_matches('/'));
-            let uri = canonical_location(name, context).await.map_or_else(by_name, |it| it.1);
+            let uri = canonical_location(name, context)
+                .await
+                .map_or_else(by_name, |location| location.uri);
             Directory { node: (job.is_local && is_local(&uri)).then_some(job.node), uri }
         };
         let [from, to] = Self::ends(job)?;

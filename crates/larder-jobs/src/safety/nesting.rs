@@ -20,26 +20,31 @@ pub(crate) enum Nesting {
     Contains(String),
 }
 
+/// A directory in the form in which locations are compared.
+pub(crate) struct CanonicalLocation {
+    /// Tells stores with equal URIs apart: a custom endpoint, or the name of a snapshot's mount.
+    pub(crate) endpoint: Option<String>,
+    /// The prefix of the URIs of the directory's files.
+    pub(crate) uri: String,
+}
+
 impl Nesting {
     /// Returns how `second` is nested relative to `first`, judging only by their URIs.
-    pub(crate) fn of(
-        first: &(Option<String>, String),
-        second: &(Option<String>, String),
-    ) -> Option<Self> {
-        if first.0 != second.0 {
+    pub(crate) fn of(first: &CanonicalLocation, second: &CanonicalLocation) -> Option<Self> {
+        if first.endpoint != second.endpoint {
             return None;
         }
         let around =
-            first.1.strip_prefix(&second.1).map(|within| Self::Contains(within.to_owned()));
-        second.1.starts_with(&first.1).then_some(Self::Inside).or(around)
+            first.uri.strip_prefix(&second.uri).map(|within| Self::Contains(within.to_owned()));
+        second.uri.starts_with(&first.uri).then_some(Self::Inside).or(around)
     }
 }
 
-/// Resolves a directory to its canonical location: its endpoint, if any, and its URI prefix.
+/// Resolves a directory to its canonical location.
 pub(crate) async fn canonical_location(
     name: &str,
     context: &JobContext,
-) -> Result<(Option<String>, String)> {
+) -> Result<CanonicalLocation> {
     // Treat a file like a directory of the same name.
     let name = format!("{}/", name.strip_suffix('/').unwrap_or(name));
     let name = match mount_path_of(&name, context).await {
@@ -60,9 +65,12 @@ pub(crate) async fn canonical_location(
             apart.or_else(|| Some(record.endpoint.as_ref()?.trim_end_matches('/').to_lowercase()));
         (endpoint, record.store_uri(&path.key))
     };
-    let Some(directory) = uri.strip_prefix(FILE) else { return Ok((endpoint, uri)) };
+    let Some(directory) = uri.strip_prefix(FILE) else {
+        return Ok(CanonicalLocation { endpoint, uri });
+    };
     let directory = canonicalize_existing(directory.as_ref()).await;
-    Ok((endpoint, format!("{FILE}{}/", directory.to_string_lossy().trim_end_matches('/'))))
+    let uri = format!("{FILE}{}/", directory.to_string_lossy().trim_end_matches('/'));
+    Ok(CanonicalLocation { endpoint, uri })
 }
 
 /// Rejects a copy whose destination overlaps its source, unless it cannot affect the source.

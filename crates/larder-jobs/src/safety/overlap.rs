@@ -195,13 +195,14 @@ impl OverlapGuard {
     /// Returns whether two directories, each a location and a path within it, are the same. `first`
     /// must be writable. The probe is spawned so that stopping the job leaves no scratch file.
     async fn probe(&self, first: (&Location, &str), second: (&Location, &str)) -> Result<bool> {
+        let (_, first_within) = first;
         let probe = Probe {
             directories: [first, second]
                 .map(|(location, within)| (location.clone(), within.to_owned())),
             names: [(); 2].map(|()| scratch::name(&self.task.random)),
             // Syncing a read-only location onto itself changes nothing, so in that case the probe
             // may fail to write its scratch file.
-            needs_proof: !first.1.is_empty() || self.moves,
+            needs_proof: !first_within.is_empty() || self.moves,
             clock: self.task.clock.clone(),
         };
         TaskKind::Probe
@@ -290,9 +291,9 @@ impl Probe {
         &'a self,
         written: &mut Vec<(&'a Location, Entry)>,
     ) -> Result<bool> {
-        let [(first, _), (second, within)] = &self.directories;
+        let [(first, first_within), (second, within)] = &self.directories;
         let unproven = |error: Error| {
-            let one = first.name(&self.directories[0].1);
+            let one = first.name(first_within);
             let other = second.name(within);
             Error::new(
                 error.kind(),

@@ -29,6 +29,16 @@ pub(crate) type RangeId = (u8, String, Reverse<u8>);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RangeTable(BTreeMap<RangeId, KeyRange>);
 
+/// The sums over all ranges of one round.
+#[derive(Debug)]
+pub(crate) struct RoundTotals {
+    /// The files that the listings have found.
+    pub(crate) files: u64,
+    /// The bytes of the files that were found.
+    pub(crate) bytes: u64,
+    pub(crate) counters: JobCounters,
+}
+
 /// How far ranges cover the key space without a gap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Coverage {
@@ -131,7 +141,7 @@ impl RangeTable {
     }
 
     /// Returns the files and bytes found in a round, and its combined counters.
-    pub(crate) fn totals(&self, round: u8) -> (u64, u64, JobCounters) {
+    pub(crate) fn totals(&self, round: u8) -> RoundTotals {
         let mut counters = JobCounters::default();
         let mut files = 0;
         let mut bytes = 0;
@@ -141,7 +151,7 @@ impl RangeTable {
             counters.add(&range.counters);
             range.omitted.iter().for_each(|fault| counters.fail(fault.clone()));
         }
-        (files, bytes, counters)
+        RoundTotals { files, bytes, counters }
     }
 
     fn in_round(&self, round: u8) -> impl DoubleEndedIterator<Item = &KeyRange> + Clone {
@@ -287,7 +297,7 @@ mod tests {
             }
             assert_eq!(one.0.len(), 1 + 1 + 6);
             assert_eq!(one.0, other.0);
-            assert_eq!(one.totals(0).2.files, COUNT);
+            assert_eq!(one.totals(0).counters.files, COUNT);
             assert_eq!(one.next_number(0), COUNT);
             assert_eq!(one.coverage(0, true), Coverage::Key(format!("{COUNT:06}")));
             assert!(!one.merge(range(17, false)), "the range is already done");
@@ -346,7 +356,7 @@ mod tests {
             table.merge(range);
         }
         let kept: Vec<usize> = table.all().map(|range| range.counters.errors.len()).collect();
-        assert_eq!((kept, table.totals(0).2.failed_files), (vec![600, 400, 0, 0, 0], 3_000));
+        assert_eq!((kept, table.totals(0).counters.failed_files), (vec![600, 400, 0, 0, 0], 3_000));
     }
 
     #[test]

@@ -199,7 +199,9 @@ impl JobRegistry {
     pub(crate) fn sample_progress(&self, now: Duration) {
         for tracked in self.jobs.lock().values_mut() {
             match tracked.last_change.state {
-                JobState::Running => tracked.rate_estimator.record(now, &tracked.table.totals(0).2),
+                JobState::Running => {
+                    tracked.rate_estimator.record(now, &tracked.table.totals(0).counters)
+                }
                 _ => tracked.rate_estimator = RateEstimator::default(),
             }
         }

@@ -38,7 +38,7 @@ impl TrackedJob {
         if self.table.coverage(FIRST, true) != Coverage::End {
             return FIRST;
         }
-        let first = self.table.totals(FIRST).2;
+        let first = self.table.totals(FIRST).counters;
         let is_open = |round: &u8| {
             self.table.coverage(*round, true) != Coverage::End && is_needed(*round, &first)
         };

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::state::{
     lease::Leases,
-    range_table::{Coverage, RangeId, RangeTable, range_id, rank as range_rank},
+    range_table::{Coverage, RangeId, RangeTable, RoundTotals, range_id, rank as range_rank},
     rate::RateEstimator,
 };
 
@@ -204,7 +204,7 @@ impl TrackedJob {
 
     /// Returns the job's report. `counters` are those of all rounds, which the job's kind combines.
     pub(crate) fn report(&self, mut counters: JobCounters) -> JobReport {
-        let (files_found, bytes_found, _) = self.table.totals(0);
+        let RoundTotals { files: files_found, bytes: bytes_found, .. } = self.table.totals(0);
         let StateChange { state, ending, why, .. } = &self.last_change;
         let state = ending.map_or(*state, |_| JobState::Running);
         counters.limit_moving_bytes(state, bytes_found);
