@@ -37,8 +37,11 @@ impl Azure {
         {
             wanted.push((target, properties));
             match source.rsplit_once('/').zip(target.rsplit_once('/')) {
-                Some((old, new)) if old.1 == new.1 && self.find(new.0).await?.is_none() => {
-                    (source, target) = (old.0, new.0)
+                Some(((old_parent, old_name), (new_parent, new_name)))
+                    if old_name == new_name && self.find(new_parent).await?.is_none() =>
+                {
+                    source = old_parent;
+                    target = new_parent;
                 }
                 _ => break,
             }

@@ -76,13 +76,14 @@ async fn pages(
     names: &BTreeSet<String>,
     params: ListParams<'_>,
 ) -> Result<(), String> {
-    let expected = model(names, params.0, params.1, "");
+    let (prefix, delimiter, max) = params;
+    let expected = model(names, prefix, delimiter, "");
     let mut found = Vec::new();
     let mut start = ListStart::Beginning;
     for _ in 0..=expected.len() + 1 {
         let page = list(suite, params, start).await?;
         let items = merged(suite, &page)?;
-        if items.len() > params.2 as usize {
+        if items.len() > max as usize {
             return Err(format!("list {params:?}: a page has {} items", items.len()));
         }
         found.extend(items);
@@ -117,7 +118,8 @@ async fn start_after(
 /// Checks that a continuation token can be reused.
 async fn token_reuse(suite: &Suite, names: &BTreeSet<String>) -> Result<(), String> {
     let params = ("list/", Some("/"), 2);
-    let expected = model(names, params.0, params.1, "");
+    let (prefix, delimiter, _) = params;
+    let expected = model(names, prefix, delimiter, "");
     let first = list(suite, params, ListStart::Beginning).await?;
     let token = first.next.ok_or("a listing in pages of 2 ended early")?;
     for _ in 0..2 {

@@ -43,8 +43,16 @@ struct Host {
     connections: usize,
     address_count: usize,
     median: Option<Duration>,
-    /// The slow responses in a row of each address that has any, and when they are forgiven.
-    strikes: HashMap<IpAddr, (u32, Duration)>,
+    /// The addresses that have responded slowly.
+    strikes: HashMap<IpAddr, Strikes>,
+}
+
+/// The slow responses in a row of one address.
+#[derive(Debug, Default)]
+struct Strikes {
+    count: u32,
+    /// When the slow responses are forgiven.
+    until: Duration,
 }
 
 /// Resolves the host of one connection.
@@ -117,24 +125,27 @@ impl Host {
     }
 
     fn strike(&mut self, address: IpAddr, count: u32, now: Duration) {
-        self.strikes.retain(|_, (_, until)| now < *until);
+        self.strikes.retain(|_, strikes| now < strikes.until);
         // If most addresses are slow, the cause lies elsewhere.
-        let demoted = self.strikes.values().filter(|it| it.0 >= STRIKES_MAX).count();
+        let demoted = self.strikes.values().filter(|strikes| strikes.count >= STRIKES_MAX).count();
         if demoted < self.address_count / 2 {
-            let (strikes, until) = self.strikes.entry(address).or_default();
-            (*strikes, *until) = (*strikes + count, now + DEMOTED_FOR);
+            let strikes = self.strikes.entry(address).or_default();
+            strikes.count += count;
+            strikes.until = now + DEMOTED_FOR;
         }
     }
 
     fn is_demoted(&self, address: IpAddr, now: Duration) -> bool {
-        self.strikes.get(&address).is_some_and(|it| it.0 >= STRIKES_MAX && now < it.1)
+        self.strikes
+            .get(&address)
+            .is_some_and(|strikes| strikes.count >= STRIKES_MAX && now < strikes.until)
     }
 }
 
 impl Resolver {
     /// Demotes the address that was tried first, unless the connection leads there.
     pub(super) fn record_connection(&self, peer: IpAddr) {
-        if let Some((host, first)) = self.first.get().filter(|it| it.1 != peer)
+        if let Some((host, first)) = self.first.get().filter(|(_, first)| *first != peer)
             && let Some(host) = self.addresses.hosts.lock().get_mut(host)
         {
             host.strike(*first, STRIKES_MAX, self.addresses.clock.elapsed());

@@ -54,10 +54,26 @@ struct State<K> {
     /// The error of the last load, if it failed.
     failure: Option<Error>,
     next_load: Duration,
-    /// When a rejection last caused a load, and how long the next one has to wait.
-    reloaded: (Duration, Duration),
-    /// The inode, length and change time of each file before the last load.
-    stamps: Vec<Option<(u64, u64, i64, i64)>>,
+    reloaded: Reload,
+    /// The stamp of each file before the last load, or `None` if its metadata was unreadable.
+    stamps: Vec<Option<FileStamp>>,
+}
+
+/// The last load that a rejection caused.
+#[derive(Default)]
+struct Reload {
+    at: Duration,
+    /// How long the next such load has to wait.
+    interval: Duration,
+}
+
+/// The metadata that changes when a file is rewritten or replaced.
+#[derive(PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    length: u64,
+    ctime: i64,
+    ctime_nsec: i64,
 }
 
 /// What has become of a credential that the store rejected.
@@ -148,11 +164,11 @@ impl<K: Secret> CredentialCache<K> {
 
     /// Records that the store has accepted a request that was repeated with a new credential.
     pub(super) fn confirm_renewal(&self) {
-        self.state.lock().reloaded.1 = LOAD_INTERVAL;
+        self.state.lock().reloaded.interval = LOAD_INTERVAL;
     }
 
     fn begin_reload(&self) -> bool {
-        let (at, interval) = &mut self.state.lock().reloaded;
+        let Reload { at, interval } = &mut self.state.lock().reloaded;
         let now = self.clock.elapsed();
         let is_due = now >= *at + *interval;
         if is_due {
@@ -188,12 +204,17 @@ impl<K: Secret> CredentialCache<K> {
         })
     }
 
-    async fn read_stamps(&self) -> Vec<Option<(u64, u64, i64, i64)>> {
+    async fn read_stamps(&self) -> Vec<Option<FileStamp>> {
         let mut stamps = Vec::new();
         for file in &self.files {
             let found = timeout(STAT_TIMEOUT, tokio::fs::metadata(file)).await;
             let found = found.ok().and_then(Result::ok);
-            stamps.push(found.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec())));
+            stamps.push(found.map(|metadata| FileStamp {
+                inode: metadata.ino(),
+                length: metadata.len(),
+                ctime: metadata.ctime(),
+                ctime_nsec: metadata.ctime_nsec(),
+            }));
         }
         stamps
     }

@@ -52,11 +52,19 @@ pub(super) struct VisibleEntries<'a> {
     root: &'a OpenRoot<'a>,
     path: &'a str,
     /// `None` if the directory is not readable.
-    open: Option<(&'a OwnedFd, InodeId, Dir)>,
+    open: Option<ReadableDirectory<'a>>,
     /// Number of symbolic links that the walk followed to reach this directory.
     links: usize,
     /// The ids of this directory and its ancestors, computed lazily to detect link cycles.
     ancestors: OnceCell<Vec<InodeId>>,
+}
+
+/// A directory that is open for listing.
+struct ReadableDirectory<'a> {
+    descriptor: &'a OwnedFd,
+    id: InodeId,
+    /// The entries that have not been read yet.
+    entries: Dir,
 }
 
 impl<'a> VisibleEntries<'a> {
@@ -66,7 +74,10 @@ impl<'a> VisibleEntries<'a> {
         path: &'a str,
         links: usize,
     ) -> Result<Self> {
-        let open = directory.map(|open| Ok((open, id_of(open)?, Dir::read_from(open)?)));
+        let open = directory.map(|descriptor| {
+            let id = id_of(descriptor)?;
+            Ok(ReadableDirectory { descriptor, id, entries: Dir::read_from(descriptor)? })
+        });
         Ok(Self { root, path, open: open.transpose()?, links, ancestors: OnceCell::new() })
     }
 
@@ -94,7 +105,8 @@ impl<'a> VisibleEntries<'a> {
             let end = if is_directory && self.root.tree_listing.is_some() { "/" } else { "" };
             let name = format!("{}{}{end}", self.path, String::from_utf8_lossy(bytes));
             self.root.omit(reason, &name, || {
-                let stat = statat(self.open.as_ref()?.0, bytes, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+                let directory = self.open.as_ref()?.descriptor;
+                let stat = statat(directory, bytes, AtFlags::SYMLINK_NOFOLLOW).ok()?;
                 Some(Fingerprint::from_stat(&stat).listing_status())
             });
             None
@@ -119,7 +131,7 @@ impl<'a> VisibleEntries<'a> {
         entry: &DirEntry,
         text: &str,
     ) -> Option<std::result::Result<VisibleEntryKind, SkipReason>> {
-        let (open, id, _) = self.open.as_ref()?;
+        let ReadableDirectory { descriptor: open, id, .. } = self.open.as_ref()?;
         if self.root.root.own.contains(*id, OsStr::from_bytes(text.as_bytes())) {
             return Some(Err(SkipReason::OwnDirectory));
         }
@@ -178,7 +190,7 @@ impl Iterator for VisibleEntries<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            match self.open.as_mut()?.2.next()? {
+            match self.open.as_mut()?.entries.next()? {
                 Ok(entry) => {
                     if let Some(name) = self.to_visible(&entry) {
                         return Some(Ok(name));

@@ -48,8 +48,8 @@ const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 /// What a store has recently learned, so that it can skip requests.
 #[derive(Debug, Default)]
 pub(super) struct AttributeMemory {
-    /// The objects that were written without grants: version, the store's time, and when.
-    written: FixedCache<String, (Version, UnixMillis, Duration), WRITTEN_MAX>,
+    /// The objects that were written without grants.
+    written: FixedCache<String, WrittenObject, WRITTEN_MAX>,
     settings: FixedCache<&'static str, (BucketSetting, Duration), { 4 * SETTINGS }>,
     /// Whether the store has no ACLs.
     lacks_acls: AtomicBool,
@@ -59,6 +59,16 @@ pub(super) struct AttributeMemory {
     /// The object that this mount wrote last, and when the ACL of such an object was denied.
     last_written: Mutex<Option<String>>,
     acl_denied: Mutex<Option<Duration>>,
+}
+
+/// An object that this mount has written.
+#[derive(Debug, Clone)]
+struct WrittenObject {
+    version: Version,
+    /// The modification time, by the store's clock.
+    modified: UnixMillis,
+    /// The time of the write, by this node's monotonic clock.
+    at: Duration,
 }
 
 #[derive(Debug, Clone)]
@@ -172,7 +182,11 @@ impl S3Store {
         if attributes.has(Attribute::Acl) {
             return self.forget_written(&name);
         }
-        let entry = (status.version.clone(), status.modified, self.client.http.clock().elapsed());
+        let entry = WrittenObject {
+            version: status.version.clone(),
+            modified: status.modified,
+            at: self.client.http.clock().elapsed(),
+        };
         *self.attribute_memory.last_written.lock() = Some(name.to_string());
         self.attribute_memory.written.insert(name.to_string(), entry);
     }
@@ -244,7 +258,7 @@ impl S3Store {
     fn has_written(&self, key: &Key, known: Option<&FileStatus>) -> bool {
         let name = self.client.endpoint.name_to_find(key).ok();
         let written = name.and_then(|name| self.attribute_memory.written.get(&*name));
-        written.zip(known).is_some_and(|((version, modified, at), known)| {
+        written.zip(known).is_some_and(|(WrittenObject { version, modified, at }, known)| {
             known.version == version
                 && known.modified.0 / 1_000 <= modified.0 / 1_000
                 && self.client.http.clock().elapsed() < at + TRUSTED_FOR
@@ -253,7 +267,8 @@ impl S3Store {
 
     /// Returns whether objects may have grants that a write has to repeat.
     fn may_have_acls(&self) -> bool {
-        let mut names = self.opened_with.0.write_headers.keys().map(|it| it.to_ascii_lowercase());
+        let mut names =
+            self.opened_with.settings.write_headers.keys().map(|it| it.to_ascii_lowercase());
         let memory = &self.attribute_memory;
         let now = self.client.http.clock().elapsed();
         let is_denied = memory.acl_denied.lock().is_some_and(|at| now < at + TRUSTED_FOR);
@@ -365,11 +380,12 @@ impl S3Store {
             };
             Ok((setting, now))
         };
-        Ok(settings.get_or_insert_async(&name, fetch).await?.0)
+        let (setting, _) = settings.get_or_insert_async(&name, fetch).await?;
+        Ok(setting)
     }
 
     fn write_header(&self, name: &str) -> Option<&str> {
-        let mut headers = self.opened_with.0.write_headers.iter();
+        let mut headers = self.opened_with.settings.write_headers.iter();
         headers.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.as_str())
     }
 }

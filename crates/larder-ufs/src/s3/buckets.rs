@@ -33,7 +33,8 @@ pub struct BucketInfo {
 impl S3Store {
     /// Returns the bucket's creation date, which only ListBuckets reports.
     pub(crate) async fn bucket_creation_date(&self) -> Result<Option<String>> {
-        let (settings, environment) = &self.opened_with;
+        let settings = &self.opened_with.settings;
+        let environment = &self.opened_with.environment;
         let client = &self.client;
         let all = Box::pin(list_buckets(settings, environment, client.http.clock().clone()));
         let mut all = self.meter.count("list", all).await?.into_iter();

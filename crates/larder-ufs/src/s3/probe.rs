@@ -128,7 +128,7 @@ impl S3Store {
     /// Returns whether Object Lock would prevent deleting new objects, as far as the mount's
     /// credentials can determine.
     async fn retains_new_objects(&self) -> Result<bool> {
-        let mut headers = self.opened_with.0.write_headers.keys();
+        let mut headers = self.opened_with.settings.write_headers.keys();
         if headers.any(|name| name.to_ascii_lowercase().starts_with("x-amz-object-lock-")) {
             return Ok(true);
         }

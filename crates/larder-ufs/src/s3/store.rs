@@ -59,8 +59,15 @@ pub(crate) struct S3Store {
     pub(super) supports_checksums: AtomicBool,
     /// The journal of multipart uploads that Larder itself started.
     pub(super) journal: journal::JournalCell,
-    pub(super) opened_with: (S3Config, Environment),
+    pub(super) opened_with: OpenedWith,
     is_executable: bool,
+}
+
+/// What a store was opened with.
+#[derive(Debug)]
+pub(super) struct OpenedWith {
+    pub(super) settings: S3Config,
+    pub(super) environment: Environment,
 }
 
 impl S3Store {
@@ -95,7 +102,10 @@ impl S3Store {
             // first.
             supports_checksums: AtomicBool::new(settings.endpoint.is_none()),
             journal: journal::JournalCell::new(),
-            opened_with: (settings.clone(), environment.clone()),
+            opened_with: OpenedWith {
+                settings: settings.clone(),
+                environment: environment.clone(),
+            },
             is_executable,
         })
     }

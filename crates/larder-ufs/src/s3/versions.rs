@@ -20,8 +20,16 @@ use crate::ListEntry;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VersionCursor {
     markers: Option<[String; 2]>,
-    /// The latest eligible version or delete marker of each key, with its time in milliseconds.
-    latest: BTreeMap<Vec<u8>, (i128, Element)>,
+    /// The latest eligible version or delete marker of each key.
+    latest: BTreeMap<Vec<u8>, DatedVersion>,
+}
+
+/// A version or a delete marker in a listing.
+#[derive(Debug, Clone)]
+struct DatedVersion {
+    /// When it was written, in milliseconds since the Unix epoch.
+    time: i128,
+    element: Element,
 }
 
 impl S3Store {
@@ -78,8 +86,10 @@ impl S3Store {
                     "the bucket was changed without versioning after that time; choose a later one",
                 ));
             }
-            if time <= at.0.into() && cursor.latest.get(&key).is_none_or(|it| it.0 < time) {
-                cursor.latest.insert(key, (time, version.clone()));
+            if time <= at.0.into()
+                && cursor.latest.get(&key).is_none_or(|latest| latest.time < time)
+            {
+                cursor.latest.insert(key, DatedVersion { time, element: version.clone() });
             }
         }
         let mut complete = std::mem::take(&mut cursor.latest);
@@ -95,7 +105,8 @@ impl S3Store {
         }
         let context = ListContext { mount_prefix, prefix, skipped: &self.skipped };
         let mut entries = Vec::new();
-        for (name, (_, version)) in complete.iter().filter(|it| it.1.1.name == "Version") {
+        let elements = complete.iter().map(|(name, latest)| (name, &latest.element));
+        for (name, version) in elements.filter(|(_, element)| element.name == "Version") {
             match context.key(name).and_then(|key| Ok(key.zip(Some(list::status(version)?)))) {
                 Ok(Some((key, status))) => {
                     let key = key.with_version(version.text("VersionId").unwrap_or("null"))?;
