@@ -85,11 +85,13 @@ impl UsageTracker {
             Principal::Restricted(_, holder) => Requester::Key(holder.name()),
             Principal::User(uid) => Requester::User(*uid),
         };
-        self.find((mount, prefix_of(key), requester, caller.address), ACCOUNTS_MAX)
+        let account = self
+            .find((mount, prefix_of(key), requester, caller.address), ACCOUNTS_MAX)
             .or_else(|| self.find((mount, "", requester, caller.address), 2 * ACCOUNTS_MAX))
             .or_else(|| self.find(("", "", Requester::Key("-"), None), usize::MAX))
-            .inspect(|it| note_account(Arc::clone(it) as _))
-            .expect("the catch-all account has no limit")
+            .expect("the catch-all account has no limit");
+        note_account(Arc::clone(&account) as _);
+        account
     }
 
     fn find(

@@ -126,7 +126,9 @@ impl<'a> Survey<'a> {
         let mut probes = [0.0; PROBES];
         for (probe, weight, length, cached) in &checked {
             let residual = weight * (cached - share * length) / total;
-            probe.inspect(|it| probes[*it] += residual);
+            if let Some(probe) = *probe {
+                probes[probe] += residual;
+            }
             variance += residual * residual * (1.0 - 1.0 / weight);
         }
         variance += probes.iter().map(|it| it * it).sum::<f64>();

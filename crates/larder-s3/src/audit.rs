@@ -86,7 +86,9 @@ impl S3Audit {
         }
         let buffer = Arc::clone(&self.request);
         Body::http_body(body.inspect_frame(move |frame| {
-            frame.data_ref().inspect(|bytes| append_capped(&mut buffer.lock(), bytes));
+            if let Some(bytes) = frame.data_ref() {
+                append_capped(&mut buffer.lock(), bytes);
+            }
         }))
     }
 

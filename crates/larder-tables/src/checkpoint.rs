@@ -99,8 +99,10 @@ struct CachedFile {
 
 impl Read for CachedFile {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.filesystem.read_at(&self.handle, self.position, into);
-        count.inspect(|count| self.position += *count as u64).map_err(io::Error::other)
+        let count =
+            self.filesystem.read_at(&self.handle, self.position, into).map_err(io::Error::other)?;
+        self.position += count as u64;
+        Ok(count)
     }
 }
 

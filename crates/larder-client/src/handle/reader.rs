@@ -313,7 +313,9 @@ impl HandleReader {
         {
             handle.model.get_or_init(|| model);
         }
-        handle.model.get().inspect(|model| model.record_miss(range));
+        if let Some(model) = handle.model.get() {
+            model.record_miss(range);
+        }
     }
 
     /// Copies a chunk to the start of `into`.

@@ -183,7 +183,9 @@ pub fn adopt_waits(description: &str) {
         let wait = Wait::ALL.into_iter().find(|it| it.as_str() == name)?;
         Some((wait, Duration::from_micros(micros.parse().ok()?)))
     });
-    activity().inspect(|it| it.adopt_waits(waits));
+    if let Some(activity) = activity() {
+        activity.adopt_waits(waits);
+    }
 }
 
 /// Counts bytes of the current request's body or reply.

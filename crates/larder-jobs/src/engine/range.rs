@@ -220,7 +220,9 @@ impl JobRunner {
         mut pending: PendingRecords,
     ) -> Result<()> {
         // An expiry alone does not wake the requests that wait for their turn.
-        Fence::current().inspect(Fence::revoke);
+        if let Some(fence) = Fence::current() {
+            fence.revoke();
+        }
         let counting = async {
             while let Some(Ok(done)) = steps.join_next().await {
                 self.count(done, &mut range, &mut pending);

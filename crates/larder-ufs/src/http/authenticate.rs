@@ -68,8 +68,11 @@ pub(crate) async fn send_authenticated<B, F: Future<Output = Result<Response<B>>
         let used = credentials.sign(&mut signed).await?;
         let reply = send(Request::from_parts(signed, body), attempt).await?;
         let status = reply.status();
-        if attempt == Attempt::Repeated && !SUSPECT.contains(&status) {
-            cache.inspect(|cache| cache.confirm_renewal());
+        if attempt == Attempt::Repeated
+            && !SUSPECT.contains(&status)
+            && let Some(cache) = cache
+        {
+            cache.confirm_renewal();
         }
         if status.is_success() {
             return Ok(reply);

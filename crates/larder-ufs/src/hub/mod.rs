@@ -189,10 +189,14 @@ impl Hub {
                 Ok(commit.clone())
             }
             (None, _, Some((error, ended))) if requested_at < *ended => Err(error.duplicate()),
-            (None, ..) => Box::pin(self.resolve(&self.revision, tree))
-                .await
-                .inspect(|commit| *current = Some((commit.clone(), requested_at)))
-                .inspect_err(|error| *failure = Some((error.duplicate(), clock.elapsed()))),
+            (None, ..) => {
+                let resolved = Box::pin(self.resolve(&self.revision, tree)).await;
+                match &resolved {
+                    Ok(commit) => *current = Some((commit.clone(), requested_at)),
+                    Err(error) => *failure = Some((error.duplicate(), clock.elapsed())),
+                }
+                resolved
+            }
         }
     }
 

@@ -68,9 +68,11 @@ impl S3Store {
             {
                 // The target still has the expected version, so retry without the precondition. If
                 // the real cause was a changed copy source, the retry fails too.
-                request(HeaderMap::new())
-                    .await
-                    .inspect(|_| self.capabilities.mark_missing(capability))
+                let retried = request(HeaderMap::new()).await;
+                if retried.is_ok() {
+                    self.capabilities.mark_missing(capability);
+                }
+                retried
             }
             _ if rejects_header(&error, &name) => {
                 let retried = request(HeaderMap::new()).await;

@@ -231,7 +231,11 @@ impl PreconditionProbe<'_> {
                 let name = self.name.clone();
                 let query = [("uploadId", id.as_str())];
                 let call = S3Call::new(Method::POST, Some(&name)).query(&query);
-                self.send_write(call, &[condition], &parts).await.inspect(|_| self.upload = None)
+                let completed = self.send_write(call, &[condition], &parts).await;
+                if completed.is_ok() {
+                    self.upload = None;
+                }
+                completed
             }
             PreconditionKind::CopyAbsent | PreconditionKind::CopyVersion => {
                 let name = self.name.clone();

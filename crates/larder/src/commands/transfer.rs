@@ -44,7 +44,10 @@ impl<'a> TransferBar<'a> {
             outcome = attempt => outcome,
             never = self.poll(bytes), if is_drawn => match never {},
         };
-        outcome.inspect(|_| self.advance_to(self.length))
+        if outcome.is_ok() {
+            self.advance_to(self.length);
+        }
+        outcome
     }
 
     async fn poll(&mut self, bytes: fn(TransferReport) -> u64) -> Infallible {

@@ -190,7 +190,9 @@ impl Takeover {
                 tracing::warn!(%error, "the next server will not update the placeholders");
             }
         }
-        front_end.drafts().inspect(|drafts| backlog.watch(drafts));
+        if let Some(drafts) = front_end.drafts() {
+            backlog.watch(&drafts);
+        }
         let parts = KeyMountParts {
             settings: settings.clone(),
             mountpoint: front_end.mountpoint().to_owned(),
