@@ -121,15 +121,16 @@ fn unique_name(mount_point: &str, taken: &mut BTreeSet<String>) -> String {
 
 /// Checks the mount as `larder config check` would, except for its credentials.
 fn validate(name: &str, mut store: Store, check: Validator) -> Result<Store, String> {
-    let endpoints = store.settings.iter().filter(|it| it.0 == "endpoint");
+    let endpoints = store.settings.iter().filter(|(name, _)| *name == "endpoint");
     let is_secret = |address: &str| !store.uri.starts_with("file:") && shown(address) != address;
-    if endpoints.filter_map(|it| it.1.as_str()).chain([store.uri.as_str()]).any(is_secret) {
+    if endpoints.filter_map(|(_, value)| value.as_str()).chain([store.uri.as_str()]).any(is_secret)
+    {
         return Err("its URI or endpoint contains a password or a query; put credentials in a \
                     credentials_file"
             .to_owned());
     }
     store.uri = canonical(&store.uri).map_err(|it| it.to_string())?;
-    let settings = store.settings.iter().filter(|it| it.0 != "credentials_file");
+    let settings = store.settings.iter().filter(|(name, _)| *name != "credentials_file");
     check(&table(name, &store.uri, settings)).map_err(|it| it.to_string())?;
     Ok(store)
 }

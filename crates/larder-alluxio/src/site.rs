@@ -166,7 +166,8 @@ impl<'a> Scope<'a> {
             let Some((start, name)) = first_reference(&value) else { return Ok(value) };
             let referenced = self.site.get(name);
             self.read.borrow_mut().extend(referenced);
-            let default = || DEFAULTS.iter().find(|it| it.0 == name).map(|it| it.1);
+            let default =
+                || DEFAULTS.iter().find(|(property, _)| *property == name).map(|(_, value)| *value);
             let Some(replacement) = referenced.map(|it| it.value.as_str()).or_else(default) else {
                 let name = name.escape_debug();
                 return Err(format!("${{{name}}} is not defined; add a line {name}=VALUE"));

@@ -12,7 +12,8 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
         _ => prefix.strip_suffix('i').filter(|it| it.len() == 1),
     };
     let size = binary.and_then(|it| format!("{number}{it}").parse::<ByteSize>().ok());
-    size.map(|it| it.0).ok_or_else(|| format!("{text:?} is not a size; expected one such as 16GB"))
+    size.map(|size| size.0)
+        .ok_or_else(|| format!("{text:?} is not a size; expected one such as 16GB"))
 }
 
 /// Parses a duration in milliseconds, which may be negative.

@@ -32,8 +32,9 @@ impl JobPeers for Cluster {
     fn voters(&self) -> Vec<Voter> {
         let members = self.members();
         let peers = members.current().map(|peer| (&peer.member, &peer.about));
-        let (cache_only, mut known): (Vec<_>, Vec<_>) =
-            peers.chain([(&members.me, &members.about)]).partition(|it| it.0.is_cache_only());
+        let (cache_only, mut known): (Vec<_>, Vec<_>) = peers
+            .chain([(&members.me, &members.about)])
+            .partition(|(member, _)| member.is_cache_only());
         if known.is_empty() {
             known = cache_only;
         }

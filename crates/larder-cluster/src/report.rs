@@ -132,7 +132,9 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
     }
     let is_comparable =
         mine.version == its.version && members.me.weight.min(peer.member.weight) > 0;
-    if is_comparable && mine.rules_digest.zip(its.rules_digest).is_some_and(|it| it.0 != it.1) {
+    if is_comparable
+        && mine.rules_digest.zip(its.rules_digest).is_some_and(|(mine, theirs)| mine != theirs)
+    {
         differs.push(
             "its configured rules differ; set them with `larder rules set` instead".to_owned(),
         );

@@ -81,7 +81,10 @@ impl FileStatus {
 impl Attributes {
     /// Returns the user metadata `name`, in whichever case the store spells it.
     pub fn user_value(&self, name: &str) -> Option<&str> {
-        self.user.iter().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
+        self.user
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim())
     }
 
     /// Sets the user metadata `name`.

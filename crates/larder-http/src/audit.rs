@@ -183,7 +183,7 @@ impl Drop for DiscardGuard<'_> {
 fn new_entry(log: &Arc<AccessLog>, prefix: &str, head: &Parts) -> Option<Arc<AccessLogEntry>> {
     let route = head.extensions.get::<MatchedPath>()?.as_str();
     let name = route.rsplit("v1/").next()?.trim_start_matches('/').replace('/', "_");
-    let path = Query::<PathParameter>::try_from_uri(&head.uri).ok().map(|it| it.0.path);
+    let path = Query::<PathParameter>::try_from_uri(&head.uri).ok().map(|query| query.0.path);
     // Log only the `path` query parameter, because any other might be a token.
     let query =
         path.as_ref().map(|it| format!("?path={}", utf8_percent_encode(it, NON_ALPHANUMERIC)));

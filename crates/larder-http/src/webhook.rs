@@ -45,6 +45,6 @@ fn tokens(head: &Parts) -> Vec<String> {
         Some((_, token)) => Some(token.to_owned()),
         None => Some(header.to_owned()),
     });
-    let in_query = Query::<TokenQuery>::try_from_uri(&head.uri).ok().map(|it| it.0.token);
+    let in_query = Query::<TokenQuery>::try_from_uri(&head.uri).ok().map(|query| query.0.token);
     in_header.into_iter().chain(in_query).collect()
 }

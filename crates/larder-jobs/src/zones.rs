@@ -106,7 +106,12 @@ pub(crate) fn combine(zones: &[Zone], reports: &[DatasetReport]) -> DatasetRepor
         error: reports.iter().map(|it| it.error).fold(0.0, f64::max),
         load_requests: reports.iter().map(|it| it.load_requests).sum(),
         load_bytes: reports.iter().map(|it| it.load_bytes).sum(),
-        zones: zones.iter().zip(reports).filter(|it| !is_implicit(it.0)).map(describe).collect(),
+        zones: zones
+            .iter()
+            .zip(reports)
+            .filter(|(zone, _)| !is_implicit(zone))
+            .map(describe)
+            .collect(),
         ..coldest.cloned().unwrap_or_default()
     }
 }

@@ -258,7 +258,9 @@ impl MountRegistry {
             changes.extend(self.table.write_warning());
         }
         let mut state = self.state.lock();
-        for (mount, why) in problems.iter().filter(|it| state.problems.get(it.0) != Some(it.1)) {
+        for (mount, why) in
+            problems.iter().filter(|(mount, why)| state.problems.get(*mount) != Some(*why))
+        {
             tracing::warn!(mount, why, "cannot apply a mount's definition; will retry");
         }
         (state.active, state.problems) = (active, problems);

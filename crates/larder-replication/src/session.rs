@@ -91,7 +91,9 @@ impl Session<'_> {
                     if next <= (0, skip) {
                         return Err(unexpected_reply());
                     }
-                    (at, skip) = (at + next.0.min(count), next.1);
+                    let (next_at, next_skip) = next;
+                    at += next_at.min(count);
+                    skip = next_skip;
                 }
                 Some(_) => return Err(unexpected_reply()),
             }

@@ -179,7 +179,8 @@ impl Network {
         }
         let world = self.shared.world();
         let node = world.running[to].as_ref().filter(|_| world.sides[to] == world.sides[self.node]);
-        node.map(|it| Arc::clone(&it.0)).ok_or_else(|| Error::unavailable("no response"))
+        node.map(|(replicator, _)| Arc::clone(replicator))
+            .ok_or_else(|| Error::unavailable("no response"))
     }
 }
 
@@ -360,7 +361,8 @@ fn simulate(seed: u64) -> usize {
     let surviving: Vec<usize> = {
         let mut world = shared.world();
         (world.has_faults, world.sides) = (false, [0; NODES]);
-        let stored = world.disks.iter().flat_map(VersionedMap::iter).map(|it| it.1.id as usize);
+        let stored =
+            world.disks.iter().flat_map(VersionedMap::iter).map(|(_, entry)| entry.id as usize);
         stored.chain(world.confirmed.concat()).collect()
     };
     for node in 0..NODES {

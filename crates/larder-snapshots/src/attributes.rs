@@ -41,7 +41,9 @@ impl<'a> AttributeRecorder<'a> {
             let look_up = self.look_up(&key[..=slash], Lookups::default());
             let parent = self.directories.get_or_insert_async(&key[..=slash], look_up).await?;
             let name = |name| format!("{}{depth}:{name}", field::PARENT);
-            attributes.passed_on.extend(parent.passed_on.into_iter().map(|it| (name(it.0), it.1)));
+            attributes
+                .passed_on
+                .extend(parent.passed_on.into_iter().map(|(field, value)| (name(field), value)));
         }
         entry.status.attributes = Some(attributes);
         Ok(())

@@ -31,7 +31,8 @@ impl Schema {
     }
 
     fn unknown(&self, name: &str) -> Error {
-        let known: Vec<&str> = self.columns.iter().take(NAMES_SHOWN).map(|it| &*it.0).collect();
+        let known: Vec<&str> =
+            self.columns.iter().take(NAMES_SHOWN).map(|(name, _)| name.as_str()).collect();
         let more = if self.columns.len() > NAMES_SHOWN { ", …" } else { "" };
         Error::invalid(format!(
             "the table has no top-level column '{name}'; it has {}{more}",

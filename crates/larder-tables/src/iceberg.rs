@@ -294,7 +294,9 @@ impl Metadata {
         let column = |id: &i64| {
             let top = self.fields().find(|it| contains(it, *id)).and_then(|it| it["id"].as_i64());
             let known = columns.iter().find(|(_, column)| column.field_id == top);
-            known.map_or(ColumnId { field_id: Some(*id), names: Vec::new() }, |it| it.1.clone())
+            known.map_or(ColumnId { field_id: Some(*id), names: Vec::new() }, |(_, column)| {
+                column.clone()
+            })
         };
         ids.iter().map(column).collect()
     }

@@ -125,7 +125,9 @@ pub fn surplus_metadata(
 ) -> Vec<Attribute> {
     // A local file inherits its owners from the one that it replaces.
     let mut own = copy.clone();
-    own.user.retain(|it| route.to != StoreFamily::Directory || !matches!(&*it.0, "uid" | "gid"));
+    own.user.retain(|(name, _)| {
+        route.to != StoreFamily::Directory || !matches!(name.as_str(), "uid" | "gid")
+    });
     let mut kinds = missing_metadata(key, &own, wanted);
     if route.distance == Distance::OtherStore || route.from != StoreFamily::S3 {
         let holds_all = !matches!(route.from, StoreFamily::Directory | StoreFamily::Plain);

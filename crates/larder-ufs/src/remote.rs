@@ -140,7 +140,7 @@ impl RemoteLocation {
 
     #[cfg(feature = "azure")]
     fn account(&self, config: &StoreConfig, environment: &Environment) -> Result<Account> {
-        Account::find(self.authority.split_once('@').map(|it| it.1), &config.s3, environment)
+        Account::find(self.authority.split_once('@').map(|(_, host)| host), &config.s3, environment)
     }
 
     pub(crate) fn open(

@@ -52,7 +52,7 @@ pub(crate) struct LoadArgs {
 
 impl LoadArgs {
     pub(crate) fn pin_seconds(&self) -> Option<u64> {
-        self.pin_time.map(|it| it.0.as_secs().max(1)).or((self.pin && !self.table).then_some(0))
+        self.pin_time.map(|time| time.0.as_secs().max(1)).or((self.pin && !self.table).then_some(0))
     }
 
     pub(crate) fn table(&self) -> Option<Box<TableOptions>> {

@@ -387,7 +387,7 @@ fn to_page(page: &ListPage, prefix: &str, shadowed_later: &[String]) -> Director
         visible.then(|| (entry.key.as_str(), name, Node::File(entry.status.clone())))
     });
     let mut all: Vec<(&str, &str, Node)> = directories.chain(files).collect();
-    all.sort_by(|a, b| a.0.cmp(b.0));
+    all.sort_by_key(|(key, ..)| *key);
     let entries = all
         .into_iter()
         .map(|(_, name, node)| DirectoryEntry { name: name.to_owned(), node })

@@ -197,7 +197,7 @@ impl Attribute {
 impl Attributes {
     /// Returns the value of a store-specific field.
     pub fn field(&self, name: &str) -> Option<&str> {
-        self.passed_on.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+        self.passed_on.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str())
     }
 
     /// Adds a store-specific field that has no value.

@@ -161,7 +161,10 @@ impl Drop for WaitGuard {
         match awaited {
             Awaited::Wait(wait) => state.timeline.close(*wait),
             Awaited::Work(work) => {
-                let index = state.followed.iter().position(|(it, _)| Arc::ptr_eq(&it.0, &work.0));
+                let index = state
+                    .followed
+                    .iter()
+                    .position(|(followed, _)| Arc::ptr_eq(&followed.0, &work.0));
                 index.into_iter().for_each(|index| drop(state.followed.remove(index)));
             }
         }

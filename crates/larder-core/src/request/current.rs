@@ -171,7 +171,7 @@ pub fn note_peer(address: &str) {
 pub fn describe_waits() -> String {
     let waits =
         Wait::ALL.into_iter().zip(activity().map(|it| it.summary().times).unwrap_or_default());
-    let waits = waits.filter(|it| !it.1.is_zero());
+    let waits = waits.filter(|(_, time)| !time.is_zero());
     Vec::from_iter(waits.map(|(wait, time)| format!("{}={}", wait.as_str(), time.as_micros())))
         .join(",")
 }

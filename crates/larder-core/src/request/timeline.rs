@@ -103,7 +103,7 @@ impl Timeline {
         else {
             return;
         };
-        for (wait, time) in of_peer.filter(|it| !matches!(it.0, Wait::Client | Wait::Disk)) {
+        for (wait, time) in of_peer.filter(|(wait, _)| !matches!(wait, Wait::Client | Wait::Disk)) {
             let time = time.min(times[*own as usize]);
             times[*own as usize] -= time;
             times[wait as usize] += time;

@@ -105,7 +105,9 @@ impl Drop for RequestTimer {
             && let Some(account) = activity.replace_account(None)
         {
             let waits = Wait::ALL.into_iter().zip(activity.summary().times);
-            waits.filter(|it| !it.1.is_zero()).for_each(|it| account.add_wait(it.0.phase(), it.1));
+            waits
+                .filter(|(_, time)| !time.is_zero())
+                .for_each(|(wait, time)| account.add_wait(wait.phase(), time));
         }
         let threshold = self.tracker.slow_threshold();
         let is_traced = matches!(&scope, Scope::Recorded(activity) if activity.trace().is_some());

@@ -67,6 +67,6 @@ pub(super) async fn serve_file(
 /// Returns whether this is a HEAD request from `huggingface_hub` 1.0 or later. Earlier versions
 /// need a numeric size in the response, and not all of them enforce `CLIENT_SIZE_MAX`.
 fn checks_size(request: &Parts) -> bool {
-    let version = super::user_agent(request).split_once("hf_hub/").map(|it| it.1);
+    let version = super::user_agent(request).split_once("hf_hub/").map(|(_, rest)| rest);
     request.method == Method::HEAD && version.is_some_and(|it| !it.starts_with("0."))
 }

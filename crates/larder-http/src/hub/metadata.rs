@@ -62,7 +62,7 @@ pub(super) fn repository(commit: &Commit, mut description: Description, query: &
     };
     let siblings = commit.tree.iter().filter(|it| it.is_file()).map(sibling).collect();
     description.insert("siblings".into(), siblings);
-    description.insert("id".into(), json!(commit.repository.split_once('/').map(|it| it.1)));
+    description.insert("id".into(), json!(commit.repository.split_once('/').map(|(_, id)| id)));
     description.insert("sha".into(), json!(commit.sha));
     description.entry("private").or_insert(json!(!commit.is_public));
     Json(description).into_response()

@@ -35,7 +35,7 @@ pub struct DatasetRequest<'a> {
 impl Jobs {
     /// Returns the pins in effect.
     pub fn pins(&self) -> Vec<PinReport> {
-        let mut pins: Vec<_> = self.0.pins.list().into_iter().map(|it| it.0).collect();
+        let mut pins: Vec<_> = self.0.pins.list().into_iter().map(|(pin, _)| pin).collect();
         pins.sort_by(|one, other| one.path.cmp(&other.path));
         pins
     }
@@ -196,7 +196,8 @@ impl Jobs {
                     false => due = Some(now + SETTLING_TIME),
                 }
             }
-            if let Some((_, changed)) = unaware_at.take_if(|it| it.0 + SETTLING_TIME <= now)
+            if let Some((_, changed)) =
+                unaware_at.take_if(|(noticed, _)| *noticed + SETTLING_TIME <= now)
                 && self.has_zone_pin_from_before(changed)
             {
                 due = due.or(Some(now));

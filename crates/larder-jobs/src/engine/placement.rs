@@ -104,7 +104,8 @@ impl Scheduler {
         options: &JobOptions,
     ) -> Result<(BTreeMap<MountName, String>, bool)> {
         let Properties { is_node_bound, needs_mounts, .. } = kinds::of(work).properties();
-        let names = work.command_line().1.into_iter().chain(options.backup_dir.as_deref());
+        let (_, paths) = work.command_line();
+        let names = paths.into_iter().chain(options.backup_dir.as_deref());
         let mut places = BTreeMap::new();
         let mut is_alone = is_node_bound;
         for name in names {

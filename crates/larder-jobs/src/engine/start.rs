@@ -257,7 +257,8 @@ fn failed_keys(JobReport { job, state, counters, .. }: &JobReport) -> Option<Vec
     if kinds::of(&job.work).properties().retry == RetryScope::Everything {
         return None;
     }
-    let from = *job.work.command_line().1.first()?;
+    let (_, paths) = job.work.command_line();
+    let from = *paths.first()?;
     if *state != JobState::Done || counters.errors.len() as u64 != counters.failed_files {
         return None;
     }
@@ -281,7 +282,8 @@ impl Scheduler {
     /// Mounts any snapshot that the job reads, since this node may not have mounted it yet. Also
     /// has the files uploaded that FUSE mounts have queued where the job works.
     pub(crate) async fn discover(&self, work: &JobKind) -> Result<()> {
-        for location in work.command_line().1 {
+        let (_, locations) = work.command_line();
+        for location in locations {
             if !is_local(location) {
                 let Path { mount, key } = &location.parse()?;
                 self.filesystem.discover(mount.as_str()).await?;

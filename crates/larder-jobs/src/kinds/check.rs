@@ -150,7 +150,7 @@ impl Checker {
     }
 
     async fn outlier_remarks(&self, file: &Entry, context: &CheckContext) -> Result<Vec<String>> {
-        let directory = directory_and_extension(&file.key).0;
+        let (directory, _) = directory_and_extension(&file.key);
         let mut remarks = Vec::new();
         let start = if directory.is_empty() {
             ListStart::Beginning

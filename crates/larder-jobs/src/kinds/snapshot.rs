@@ -51,7 +51,8 @@ struct JobObserver<'a> {
 
 /// Returns the finding that a line in the per-file report of a snapshot job stands for.
 pub fn snapshot_finding(line: FileResult) -> Finding {
-    let what = FINDINGS.iter().find(|(_, mark)| *mark == line.mark).map_or(UNREADABLE, |it| it.0);
+    let what =
+        FINDINGS.iter().find(|(_, mark)| *mark == line.mark).map_or(UNREADABLE, |(what, _)| *what);
     // Strip the mount: report lines use `/mount/key`, but findings use only the key.
     let key = line.path.splitn(3, '/').nth(2).unwrap_or_default();
     Finding { what: what.to_owned(), path: key.to_owned(), why: line.why.unwrap_or_default() }
@@ -173,7 +174,10 @@ impl CreationObserver for JobObserver<'_> {
     }
 
     async fn on_finding(&self, Finding { what, path, why }: Finding) {
-        let mark = FINDINGS.iter().find(|it| it.0 == what).map_or(ResultCode::Failed, |it| it.1);
+        let mark = FINDINGS
+            .iter()
+            .find(|(finding, _)| *finding == what)
+            .map_or(ResultCode::Failed, |(_, mark)| *mark);
         let error = match mark {
             ResultCode::Failed => Error::unsupported(&why),
             _ => Error::stale(format!("{what} {why}")),

@@ -57,7 +57,9 @@ impl Location {
                 faults.push(fault(why, "too many files to show"));
             }
         }
-        faults.extend(names.iter().nth(ERRORS_MAX).map(|it| fault(it.0, "too many files to show")));
+        faults.extend(
+            names.iter().nth(ERRORS_MAX).map(|(why, _)| fault(why, "too many files to show")),
+        );
         let file_list = names.into_iter().take(ERRORS_MAX);
         faults.extend(file_list.map(|(why, name)| fault(why, &self.display_name(name))));
         faults

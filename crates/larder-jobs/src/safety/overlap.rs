@@ -164,7 +164,7 @@ impl OverlapGuard {
         keys.sort_by_key(|key| std::cmp::Reverse(key.len()));
         let witnesses = keys.first().into_iter().chain(keys.iter().skip(1).last()).cloned();
         let path =
-            location.uri().split_once("://").map_or(String::new(), |it| format!("/{}", it.1));
+            location.uri().split_once("://").map_or(String::new(), |(_, rest)| format!("/{rest}"));
         Ok(ProbeSide { path, witnesses: witnesses.collect(), location })
     }
 

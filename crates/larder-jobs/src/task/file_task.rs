@@ -67,7 +67,8 @@ impl Task {
     /// Opens a job's locations and compiles its options. The task only reads its source.
     pub(crate) fn open(context: &JobContext) -> Result<Self> {
         let JobContext { job, file_list, filesystem, seams, .. } = context;
-        let names = job.work.command_line().1.into_iter();
+        let (_, paths) = job.work.command_line();
+        let names = paths.into_iter();
         let locations = names.map(|name| context.open(name)).collect::<Result<Vec<_>>>()?;
         let roots: Vec<String> = locations.iter().flat_map(|it| [it.name(""), it.uri()]).collect();
         let options = job.options.clone();

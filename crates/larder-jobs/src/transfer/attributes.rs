@@ -220,7 +220,7 @@ fn attributes_of(status: &FileStatus) -> Attributes {
 /// Returns a file's attributes, adding its modification time and mode if they fit.
 fn with_posix(status: &FileStatus) -> Attributes {
     let mut attributes = attributes_of(status);
-    let taken: usize = attributes.user.iter().map(|it| it.0.len() + it.1.len()).sum();
+    let taken: usize = attributes.user.iter().map(|(name, value)| name.len() + value.len()).sum();
     if taken + POSIX_BYTES <= USER_BYTES_MAX {
         let posix = PosixMetadata {
             permissions: permissions(status).filter(|_| !attributes.has(Attribute::Permissions)),

@@ -87,7 +87,8 @@ pub struct MoveGuard {
 impl Rename {
     /// Creates a step. `copies` pairs the version of each file with that of its copy.
     pub fn new(from: Path, to: Path, copies: Option<&[(&Version, &Version)]>) -> Self {
-        let changed = copies.map(|all| all.iter().copied().filter(|it| it.0 != it.1));
+        let changed =
+            copies.map(|all| all.iter().copied().filter(|(original, copy)| original != copy));
         let copies = changed.map(|it| it.take(COPIES_MAX).map(Self::hash).collect());
         Self { from, to, copies, is_atomic: false }
     }

@@ -101,7 +101,8 @@ impl ReplicatedKeyStore {
     /// exists but can't be read.
     pub fn key_names(file: &std::path::Path) -> Option<Vec<String>> {
         let map = ReplicatedMap::inspect(file)?;
-        Some(map.iter().filter(|(_, it)| it.value.is_some()).map(|it| it.0.clone()).collect())
+        let present = map.iter().filter(|(_, entry)| entry.value.is_some());
+        Some(present.map(|(name, _)| name.clone()).collect())
     }
 
     /// Returns the access control state, which reflects every key change.

@@ -219,7 +219,9 @@ impl PolicyCondition {
                 let found = tags.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
                 found.map(|(_, value)| Some(value.as_str())).collect()
             }
-            (_, RequestTags::Known(tags)) => tags.iter().map(|it| Some(it.0.as_str())).collect(),
+            (_, RequestTags::Known(tags)) => {
+                tags.iter().map(|(key, _)| Some(key.as_str())).collect()
+            }
         };
         let holds = |text: Option<&str>| self.holds_for(text.map(ConditionValue::Text), allows);
         if values.is_empty() {

@@ -62,7 +62,7 @@ impl S3 for FormUploads {
             client,
             form_token,
         };
-        let raw = request.extensions.get::<RawFields>().and_then(|it| it.0.get());
+        let raw = request.extensions.get::<RawFields>().and_then(|fields| fields.0.get());
         let Some(raw) = raw.filter(|it| !it.is_empty()) else {
             let message = "The form must be well-formed multipart/form-data, with its fields \
                          before the file";
@@ -110,7 +110,10 @@ fn headers_of(input: &PostObjectInput, raw: &[(String, String)]) -> Result<Heade
     };
     // If the form has several `policy` fields, use the last one, which is the one that s3s
     // verified.
-    let policy = raw.iter().rfind(|it| it.0 == "policy").map(|it| PostPolicy::from_base64(&it.1));
+    let policy = raw
+        .iter()
+        .rfind(|(name, _)| name == "policy")
+        .map(|(_, text)| PostPolicy::from_base64(text));
     let policy = policy.transpose().map_err(|_| ErrorReply::denied("The policy is malformed"))?;
     let known = known_fields(input);
     for (name, value) in &known {
@@ -125,7 +128,8 @@ fn headers_of(input: &PostObjectInput, raw: &[(String, String)]) -> Result<Heade
         add(&format!("x-amz-meta-{name}"), value)?;
     }
     for (name, value) in raw {
-        let is_read = name.starts_with("x-amz-meta-") || known.iter().any(|it| it.0 == **name);
+        let is_read =
+            name.starts_with("x-amz-meta-") || known.iter().any(|(field, _)| *field == **name);
         let (header, sent) = match name.as_str() {
             "acl" => ("x-amz-acl", value.clone()),
             "tagging" => ("x-amz-tagging", tags_of(value)?),

@@ -62,7 +62,7 @@ pub(crate) fn canonicalize_form(parts: &mut Parts, body: TimedUpload<Incoming>) 
             }
             None => (Vec::new(), vec![head]),
         };
-        if let Some((call, (_, token))) = call.zip(fields.iter().rfind(|it| it.0 == TOKEN)) {
+        if let Some((call, (_, token))) = call.zip(fields.iter().rfind(|(name, _)| name == TOKEN)) {
             call.form_token.get_or_init(|| token.trim().to_owned());
         }
         raw.0.get_or_init(|| fields);
@@ -102,7 +102,7 @@ fn parse(head: &[u8], boundary: &str) -> Option<(Vec<(String, String)>, usize)> 
         if name == "file" {
             // Some browsers send the full path.
             let file = quoted("; filename=\"").unwrap_or_default().rsplit(['/', '\\']).next()?;
-            if let Some((_, key)) = fields.iter_mut().rfind(|it| it.0 == "key") {
+            if let Some((_, key)) = fields.iter_mut().rfind(|(name, _)| name == "key") {
                 *key = key.replacen("${filename}", file, EXPANSIONS_MAX);
             }
             // Give up if a value contains the boundary, because s3s would then parse different

@@ -252,7 +252,7 @@ impl UnderStorage for PrefixedStore {
             tokens.visit(&request.start)?;
             let AdapterPage { mut items, next } = self.adapter.list(&request).await?;
             items.retain(|(name, _)| *name > after && name.starts_with(&request.prefix));
-            items.sort_by(|one, other| one.0.cmp(&other.0));
+            items.sort_by(|(one, _), (other, _)| one.cmp(other));
             for (name, status) in items {
                 let name = &name[self.prefix.len()..];
                 match (Key::new(name), status) {

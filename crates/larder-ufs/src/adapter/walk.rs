@@ -89,7 +89,7 @@ async fn next_entry(
     loop {
         if !open.contains_key(&directory) {
             let mut entries = store.read_directory(&directory).await?;
-            entries.sort_by(|one, other| one.0.cmp(&other.0));
+            entries.sort_by(|(one, _), (other, _)| one.cmp(other));
             if entries.is_empty() {
                 entries.extend(store.marker(&directory).await?.map(|it| (directory.clone(), it)));
             }

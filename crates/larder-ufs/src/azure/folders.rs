@@ -45,8 +45,8 @@ impl Azure {
         let items = page.items.into_iter().chain(folders.into_iter().flatten());
         let mut items: Vec<_> = items.map(|item| apply_delimiter(item, request)).collect();
         items.retain(|(name, _)| Some(name) > after.as_ref());
-        items.sort_by(|one, other| one.0.cmp(&other.0));
-        items.dedup_by(|one, other| one.0 == other.0);
+        items.sort_by(|(one, _), (other, _)| one.cmp(other));
+        items.dedup_by(|(one, _), (other, _)| one == other);
 
         // `reached` is the key up to which Azure has listed all blobs. Entries that sort after it
         // are deferred to the next page.

@@ -264,7 +264,7 @@ impl GoogleListing {
             .collect::<Result<_>>()?;
         // Emulators do not count prefixes toward the page size, so truncate an oversized page here.
         if items.len() > max as usize {
-            items.sort_by(|one, other| one.0.cmp(&other.0));
+            items.sort_by(|(one, _), (other, _)| one.cmp(other));
             items.truncate(max as usize);
             let suffix = |it: &Option<FileStatus>| if it.is_some() { '\u{1}' } else { char::MAX };
             let next =

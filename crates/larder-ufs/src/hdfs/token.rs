@@ -36,7 +36,8 @@ pub(super) fn find<'a, 'b>(
     let by = |part: fn(&str) -> &str| {
         tokens.iter().find(|token| authorities.iter().any(|it| part(it) == part(token.authority())))
     };
-    by(|authority| authority).or_else(|| by(|it| it.rsplit_once(':').map_or(it, |it| it.0)))
+    by(|authority| authority)
+        .or_else(|| by(|authority| authority.rsplit_once(':').map_or(authority, |(host, _)| host)))
 }
 
 /// Returns the token if the file has exactly one, even if it is listed under several services.

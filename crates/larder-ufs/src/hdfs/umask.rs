@@ -75,7 +75,8 @@ fn parse(text: &str) -> Option<u16> {
 }
 
 fn bits_of(letters: &str, meanings: &[(char, u16)]) -> Option<u16> {
-    letters
-        .chars()
-        .try_fold(0, |all, letter| Some(all | meanings.iter().find(|it| it.0 == letter)?.1))
+    letters.chars().try_fold(0, |all, letter| {
+        let (_, bits) = meanings.iter().find(|(known, _)| *known == letter)?;
+        Some(all | bits)
+    })
 }

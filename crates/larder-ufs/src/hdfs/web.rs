@@ -167,8 +167,8 @@ impl WebHdfs {
 /// Converts an error page from Hadoop's authentication filter, whose title contains the cause.
 fn unauthenticated(code: StatusCode, page: &[u8]) -> Error {
     let page = String::from_utf8_lossy(page);
-    let title = page.split_once("<title>").and_then(|it| it.1.split_once('<'));
-    let cause = title.map_or_else(|| code.to_string(), |it| sanitize(it.0, 300));
+    let title = page.split_once("<title>").and_then(|(_, rest)| rest.split_once('<'));
+    let cause = title.map_or_else(|| code.to_string(), |(title, _)| sanitize(title, 300));
     if cause.contains("is a replay") {
         return Error::unavailable(format!("WebHDFS rejected a request as a replay ({cause})"));
     }

@@ -69,7 +69,7 @@ impl ReplayableBody {
 
     /// Stops the current attempt, because the store has responded.
     pub(super) fn pause(&self, clock: &Clock) {
-        if let Some(mut recording) = self.0.as_ref().map(|it| it.0.lock()) {
+        if let Some(mut recording) = self.0.as_ref().map(|recording| recording.0.lock()) {
             recording.is_paused = true;
             recording.gate.interrupt(clock);
         }
@@ -85,7 +85,7 @@ impl ReplayableBody {
 
 impl Drop for ReplayableBody {
     fn drop(&mut self) {
-        if let Some(mut recording) = self.0.as_ref().map(|it| it.0.lock())
+        if let Some(mut recording) = self.0.as_ref().map(|recording| recording.0.lock())
             && recording.is_paused
         {
             (recording.rest, recording.chunks) = (OutgoingBody::empty(), None);

@@ -41,7 +41,7 @@ pub(super) fn set(directory: &OwnedFd, change: Ownership) -> Result<()> {
     }
     // Most directories are explicit already.
     let _ = fremovexattr(directory, IMPLICIT_XATTR);
-    attributes.user.retain(|it| it.0 != RECORDS_OWNERS);
+    attributes.user.retain(|(name, _)| name != RECORDS_OWNERS);
     change.apply_to(&mut attributes);
     xattr::write(directory, &attributes)
 }

@@ -70,8 +70,8 @@ impl MountedStore {
 
 fn row(s3: &S3Store, conforms: bool) -> String {
     let enforced = |kinds: &[(PreconditionKind, &str)]| {
-        let kinds = kinds.iter().filter(|it| !s3.lacks(it.0.missing_capability()));
-        let names = Vec::from_iter(kinds.map(|it| it.1));
+        let kinds = kinds.iter().filter(|(kind, _)| !s3.lacks(kind.missing_capability()));
+        let names = Vec::from_iter(kinds.map(|(_, name)| *name));
         if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     };
     let has = |all: &[_]| if all.iter().any(|it| s3.lacks(*it)) { "no" } else { "yes" };

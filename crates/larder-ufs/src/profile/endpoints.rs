@@ -68,7 +68,8 @@ fn is_true(value: &str) -> bool {
 
 /// Returns whether the global endpoint of STS issues credentials for `region`.
 pub(crate) fn has_global_sts(region: &str) -> bool {
-    !region.starts_with(GOVERNMENT) && !PARTITIONS.iter().any(|it| region.starts_with(it.0))
+    !region.starts_with(GOVERNMENT)
+        && !PARTITIONS.iter().any(|(prefix, ..)| region.starts_with(prefix))
 }
 
 pub(crate) fn amazon_host(service: &str, region: &str, variant: EndpointVariant) -> String {
@@ -78,7 +79,7 @@ pub(crate) fn amazon_host(service: &str, region: &str, variant: EndpointVariant)
         GLOBAL_REGION => "us-east-1",
         region => region,
     };
-    let partition = PARTITIONS.into_iter().find(|it| region.starts_with(it.0));
+    let partition = PARTITIONS.into_iter().find(|(prefix, ..)| region.starts_with(prefix));
     let (_, domain, dual_stack_domain) = partition.unwrap_or(("", "amazonaws.com", "api.aws"));
     // In GovCloud the usual endpoints of the services for credentials comply already.
     let complies = service != "s3" && !is_dual_stack && region.starts_with(GOVERNMENT);

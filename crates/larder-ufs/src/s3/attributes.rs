@@ -386,7 +386,9 @@ impl S3Store {
 
     fn write_header(&self, name: &str) -> Option<&str> {
         let mut headers = self.opened_with.settings.write_headers.iter();
-        headers.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.as_str())
+        headers
+            .find(|(header, _)| header.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_str())
     }
 }
 
@@ -408,7 +410,7 @@ fn grant_headers(policy: &Element) -> Vec<(String, String)> {
         };
         is_private &= kind == "id" && owner.is_none_or(|owner| owner == who);
         let name = format!("{}{}", field::S3_GRANT, permission.to_lowercase().replace('_', "-"));
-        match headers.iter_mut().find(|it| it.0 == name) {
+        match headers.iter_mut().find(|(header, _)| *header == name) {
             Some((_, all)) => all.push_str(&format!(", {kind}=\"{who}\"")),
             None => headers.push((name, format!("{kind}=\"{who}\""))),
         }

@@ -294,8 +294,8 @@ impl<P: PageSource> SortedListing<'_, P> {
         items.retain(|(name, _)| {
             name.as_str() > start && end.as_ref().is_none_or(|end| name <= end)
         });
-        items.sort_by(|one, other| one.0.cmp(&other.0));
-        items.dedup_by(|one, other| one.0 == other.0);
+        items.sort_by(|(one, _), (other, _)| one.cmp(other));
+        items.dedup_by(|(one, _), (other, _)| one == other);
         Ok(ItemRange { items, end })
     }
 

@@ -64,7 +64,9 @@ impl S3Store {
         let mut query = vec![("versions", ""), ("encoding-type", "url"), ("prefix", prefix)];
         let names = ["key-marker", "version-id-marker"].into_iter();
         query.extend(
-            names.zip(markers.iter().flatten().map(String::as_str)).filter(|it| !it.1.is_empty()),
+            names
+                .zip(markers.iter().flatten().map(String::as_str))
+                .filter(|(_, marker)| !marker.is_empty()),
         );
         let what = "the versions of the bucket (s3:ListBucketVersions)";
         let root = self.bucket_document(&query, what).await?;

@@ -59,11 +59,14 @@ pub(super) fn diagnose(
     let is_follow_up_error =
         |why: &str| mounts().any(|name| why.contains(&format!("no mount '{name}'")));
     mistakes.extend(
-        invalid.iter().filter(|it| !is_follow_up_error(&it.1)).map(|(entry, why)| at(entry, why)),
+        invalid
+            .iter()
+            .filter(|(_, why)| !is_follow_up_error(why))
+            .map(|(entry, why)| at(entry, why)),
     );
-    let warnings = tables.iter().flat_map(|table| {
-        let alone = Config::from_layers(&ConfigLayers::with_defaults().with(&[*table]));
-        alone.map(|it| likely_mistakes(&it)).into_iter().flatten().map(|why| at(table.1, &why))
+    let warnings = tables.iter().flat_map(|&(section, table)| {
+        let alone = Config::from_layers(&ConfigLayers::with_defaults().with(&[(section, table)]));
+        alone.map(|it| likely_mistakes(&it)).into_iter().flatten().map(move |why| at(table, &why))
     });
     let changes = Config::from_layers(&layers).map(|it| changed_meanings(&it)).unwrap_or_default();
     ConfigDiagnostics { errors: mistakes, warnings: warnings.chain(changes).collect() }
@@ -196,7 +199,8 @@ fn small_sizes(config: &Config) -> impl Iterator<Item = String> {
         ("rate", Some(config.scrub.rate)),
     ];
     rules.chain(syncs).chain(own).filter_map(|(name, size)| {
-        size.filter(|it| it.0 > 0 && *it < SIZE_MIN).map(|it| missing_unit_warning(name, it))
+        let suspicious = size.filter(|size| size.0 > 0 && *size < SIZE_MIN);
+        suspicious.map(|size| missing_unit_warning(name, size))
     })
 }
 

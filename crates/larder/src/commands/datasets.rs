@@ -83,15 +83,15 @@ pub(super) async fn rules(state: &Path, change: Option<RulesCommand>, format: Fo
             let rule = RuleReport {
                 path: normalize(&it.path)?,
                 cache: !it.no_cache,
-                pin_bytes: it.pin.map(|it| it.0),
-                quota_bytes: it.quota.map(|it| it.0),
+                pin_bytes: it.pin.map(|size| size.0),
+                quota_bytes: it.quota.map(|size| size.0),
                 names_priority: it.priority.is_some(),
                 priority: serde_json::from_value(it.priority.into()).unwrap_or_default(),
-                freshness: it.metadata.freshness.map(|it| it.0),
-                stale_if_error_s: it.metadata.stale_if_error.map(|it| it.0.as_secs()),
+                freshness: it.metadata.freshness.map(|freshness| freshness.0),
+                stale_if_error_s: it.metadata.stale_if_error.map(|limit| limit.0.as_secs()),
                 write_back: (it.write_back || it.no_write_back).then_some(it.write_back),
                 inherits: !it.no_inherit,
-                ttl_s: it.ttl.map(|it| it.0.as_secs()),
+                ttl_s: it.ttl.map(|ttl| ttl.0.as_secs()),
                 ..RuleReport::default()
             };
             server::post::<()>(state, "/v1/rules", &rule).await?;
@@ -160,8 +160,8 @@ pub(super) async fn set_freshness(
     let new =
         || RuleReport { path: path.clone(), cache: true, inherits: true, ..RuleReport::default() };
     let mut rule = before.clone().unwrap_or_else(new);
-    rule.freshness = freshness.map(|it| it.0).or(rule.freshness);
-    rule.stale_if_error_s = stale_if_error.map(|it| it.0.as_secs()).or(rule.stale_if_error_s);
+    rule.freshness = freshness.map(|freshness| freshness.0).or(rule.freshness);
+    rule.stale_if_error_s = stale_if_error.map(|limit| limit.0.as_secs()).or(rule.stale_if_error_s);
     server::post::<()>(state, "/v1/rules", &rule).await?;
     output::message(&format!("larder: set the rule {}", display::rule(&rule)));
     Ok(Some(RuleChange { path, before: before.filter(|it| it.is_cluster_wide) }))

@@ -57,8 +57,10 @@ fn about_filters(report: &JobReport) -> Vec<String> {
             format!("--include '{pattern}' matched nothing outside of excluded directories")
         });
     }
-    let unmatched =
-        exclude.iter().zip(include.len()..).filter(|it| !hits.contains(it.1, Hit::Matched));
+    let unmatched = exclude
+        .iter()
+        .zip(include.len()..)
+        .filter(|(_, index)| !hits.contains(*index, Hit::Matched));
     warnings.extend(unmatched.map(|(pattern, _)| format!("--exclude '{pattern}' matched nothing")));
     if warnings.len() > NAMED_MAX + 1 {
         let more = warnings.split_off(NAMED_MAX).len();

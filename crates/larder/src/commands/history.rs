@@ -70,7 +70,9 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> CliResult 
             ("KEY AND PREFIX", &overview.readers),
             ("REFUSED", &overview.refusals),
         ];
-        all.into_iter().filter(|it| !it.1.is_empty()).try_for_each(|(head, it)| rows(head, it))?;
+        all.into_iter()
+            .filter(|(_, group)| !group.is_empty())
+            .try_for_each(|(head, group)| rows(head, group))?;
         print_teams(overview)
     })
     .await
@@ -133,8 +135,8 @@ pub(super) async fn best_effort(state: &Path, since: &str) -> CliResult<Overview
 /// Returns the cached bytes, the hit ratio, the cost and the waits of an access key.
 pub(super) fn team_cells(overview: &Overview, key: &str) -> [String; 4] {
     let usage = overview.teams.get(key).cloned().unwrap_or_default();
-    let mut waits = Vec::from_iter(usage.waited.iter().filter(|it| *it.1 >= 0.05));
-    waits.sort_by(|one, other| other.1.total_cmp(one.1));
+    let mut waits = Vec::from_iter(usage.waited.iter().filter(|(_, seconds)| **seconds >= 0.05));
+    waits.sort_by(|(_, one), (_, other)| other.total_cmp(one));
     let waits = waits.iter().map(|(cause, seconds)| format!("{cause} {seconds:.1}s"));
     [
         overview.cached_by(key).map_or("-".to_owned(), |it| ByteSize(it).to_string()),

@@ -129,8 +129,8 @@ fn change_from_args(key: KeyArgs, verb: KeyOperation) -> Result<KeyChange> {
     Ok(KeyChange {
         policy: key.policy.as_deref().map(read).transpose()?.or(directory_policy(&key)?),
         requests_per_second: key.requests_per_second,
-        bytes_per_second: key.bytes_per_second.map(|it| it.0),
-        cache_bytes: key.cache.or(key.share).map(|it| it.0),
+        bytes_per_second: key.bytes_per_second.map(|rate| rate.0),
+        cache_bytes: key.cache.or(key.share).map(|size| size.0),
         is_share: key.share.is_some(),
         ..change(key.name, verb)
     })

@@ -84,7 +84,8 @@ impl ConfigTable {
 
     /// Returns the table's `name` value, which only mounts have.
     pub(crate) fn name(&self) -> Option<&str> {
-        self.get("name")?.0.as_str()
+        let (value, _) = self.get("name")?;
+        value.as_str()
     }
 
     /// Returns the values that were set explicitly.

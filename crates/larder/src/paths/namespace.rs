@@ -51,7 +51,7 @@ impl Namespace {
             let path = join(bucket, key);
             let root = format!("s3://{bucket}");
             // With `lake = s3://lake/prod`, `s3://lake/x` is also an object that no mount covers.
-            if paths.is_empty() && self.stores.iter().any(|it| key_in(&root, &it.1).is_some()) {
+            if paths.is_empty() && self.stores.iter().any(|(_, uri)| key_in(&root, uri).is_some()) {
                 let message = format!(
                     "{shown} is ambiguous: {bucket} is both a mount and a bucket of a store; \
                      write {path} for the mount"

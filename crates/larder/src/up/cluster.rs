@@ -57,7 +57,7 @@ pub(super) fn join(
 ) -> Result<Option<PendingJoin>> {
     let settings = &config.cluster;
     check_peer_address(settings)?;
-    let Some(address) = settings.listen.map(|it| it.0) else {
+    let Some(address) = settings.listen.map(|listen| listen.0) else {
         if state.path(MEMBERS).exists() {
             tracing::warn!(
                 "this node was in a cluster but now runs standalone, so it misses the cluster's \
@@ -87,7 +87,7 @@ pub(super) fn join(
         serves_batches: true,
         shares_locks: true,
         claims_names: true,
-        expire_after_s: settings.expire_after.map(|it| it.0.as_secs()),
+        expire_after_s: settings.expire_after.map(|after| after.0.as_secs()),
         ..NodeInfo::default()
     };
     let secret = key.is_secret().then(|| key.clone());
@@ -100,7 +100,7 @@ pub(super) fn join(
 
 /// Validates the expiry of members, and that other nodes could connect to the advertised address.
 pub(super) fn check(settings: &config::Cluster) -> Result<()> {
-    if settings.expire_after.is_some_and(|it| it.0 < EXPIRY_MIN) {
+    if settings.expire_after.is_some_and(|after| after.0 < EXPIRY_MIN) {
         return Err(Error::invalid("expire_after must be at least 5s; leave it out for no expiry"));
     }
     let Some(advertised) = &settings.advertise else { return Ok(()) };
@@ -120,7 +120,7 @@ pub(super) fn check(settings: &config::Cluster) -> Result<()> {
 /// Fails with `Invalid` if other nodes could not reach it, or if it is exposed without a cluster
 /// key.
 pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
-    let Some(address) = settings.listen.map(|it| it.0) else {
+    let Some(address) = settings.listen.map(|listen| listen.0) else {
         if settings.join.as_ref().is_none_or(Vec::is_empty) {
             return Ok(());
         }

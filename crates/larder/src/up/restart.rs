@@ -119,7 +119,7 @@ impl Restarter {
         listeners: [SocketAddr; 2],
         credentials: Vec<PathBuf>,
     ) -> Self {
-        let addresses = listeners.into_iter().chain(config.cluster.listen.map(|it| it.0));
+        let addresses = listeners.into_iter().chain(config.cluster.listen.map(|listen| listen.0));
         let predecessor = watch::Sender::new(Predecessor {
             pid: std::process::id(),
             state: state.clone(),

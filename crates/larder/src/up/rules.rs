@@ -21,9 +21,9 @@ pub(crate) fn from_config(config: &Config) -> Vec<Rule> {
         quota: rule.quota,
         quota_files: rule.quota_files,
         table: rule.table,
-        freshness: rule.freshness.map(|it| it.0),
+        freshness: rule.freshness.map(|freshness| freshness.0),
         freshness_since: None,
-        stale_if_error: rule.stale_if_error.map(|it| it.0),
+        stale_if_error: rule.stale_if_error.map(|limit| limit.0),
         write_back: None,
         inherits: rule.inherit != Some(false),
     });
@@ -42,8 +42,9 @@ pub(super) fn check(config: &Config) -> Result<()> {
             MountSelector::One(known) => known == name,
             MountSelector::AllBuckets => true,
         };
-        let revalidates_always =
-            |mount: &Mount| mount.freshness.is_some_and(|it| it.0 == Freshness::Always);
+        let revalidates_always = |mount: &Mount| {
+            mount.freshness.is_some_and(|freshness| freshness.0 == Freshness::Always)
+        };
         if rule.freshness.is_some_and(|it| it != Freshness::Always)
             && config.mount.iter().any(|it| matches_name(it) && revalidates_always(it))
         {

@@ -128,7 +128,7 @@ impl PrefixTable {
         self.recent.retain(|(_, at)| now < *at + LIFT_AFTER);
         self.recent.push_front((key.to_owned(), now));
         let is_common = |prefix: &&str| {
-            let count = self.recent.iter().filter(|it| it.0.starts_with(prefix)).count();
+            let count = self.recent.iter().filter(|(key, _)| key.starts_with(prefix)).count();
             count * SHARE_DIVISOR >= self.recent.len()
         };
         let mut directories = key.rmatch_indices('/').map(|(at, _)| &key[..=at]);

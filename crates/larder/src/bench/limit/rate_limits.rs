@@ -24,7 +24,7 @@ impl RateLimits {
         let value = |key: &str| listing?.settings.get(key);
         let bytes = value("max_bytes_per_second").and_then(|it| ByteSize::deserialize(it).ok());
         Self {
-            read_bytes_per_s: bytes.map(|it| it.0),
+            read_bytes_per_s: bytes.map(|rate| rate.0),
             requests_per_s: value("max_requests_per_second").and_then(|it| it.as_u64()),
         }
     }

@@ -89,8 +89,11 @@ fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String;
     let pending = status.waiting.as_ref().filter(|it| it.files.count + it.uploads.count > 0);
     if let Some(waiting) = pending {
         let kinds = [(waiting.files.count, "file"), (waiting.uploads.count, "multipart upload")];
-        let kinds: Vec<_> =
-            kinds.iter().filter(|it| it.0 > 0).map(|it| count(it.0, it.1)).collect();
+        let kinds: Vec<_> = kinds
+            .iter()
+            .filter(|(number, _)| *number > 0)
+            .map(|(number, noun)| count(*number, noun))
+            .collect();
         let bytes = ByteSize(waiting.files.bytes.saturating_add(waiting.uploads.bytes));
         facts.push(("uploads", format!("{} pending, {bytes}", kinds.join(" and "))));
     }
