@@ -1,6 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Has queued changes sent to the store before a client reads or changes what they concern.
 //!
+//! With write-back, a change on the mount is acknowledged while it is still queued. Every other
+//! front end, mount and node therefore *recalls* the queued changes that it touches, and this
+//! module is the one place that does so.
+//!
 //! The requests of S3 clients and commands recall by themselves. A FUSE mount recalls when a call
 //! begins, and not for each of its requests, so that no upload waits for another queue.
 //!

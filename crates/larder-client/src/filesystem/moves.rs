@@ -1,5 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Moves: a copy, and then the removal of the version that its receipt names.
+//!
+//! A move claims both names first ([`Filesystem::claim`]). In a cluster, the removal runs under the
+//! lease of that claim. If the lease has lapsed, the move claims the names again before it removes
+//! the source.
 
 use std::{
     sync::{Arc, Weak},

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides what a copy does with each attribute of its source: it keeps it, leaves it out and
-//! reports that, or, for protection, is refused.
+//! Decides what a copy does with each attribute of its source: the copy keeps the attribute, or
+//! drops it and reports the loss. A copy that would lose a protection is refused.
+//!
+//! [`Route::carry`] alone makes this decision, for every kind of copy.
 
 use super::catalog::{Attribute, Encryption, field};
 use crate::{Attributes, Error, ErrorKind, Result, UnixMillis};

@@ -2,6 +2,9 @@
 //! Detects locations that overlap despite different names: through two addresses of one server, a
 //! bind mount, or another program's mount of a bucket.
 //!
+//! A job that could remove files changes nothing until its source and its destination are known to
+//! be distinct.
+//!
 //! Only a write can prove an overlap, so the probe writes a scratch file in one location and looks
 //! it up in the other. The probe runs just before the job's first modification, so a job that
 //! changes nothing writes nothing. It runs only if an overlap is plausible: a sample file of one

@@ -4,6 +4,9 @@
 //! Sources are removed only after everything is copied, for two reasons. A link's target must still
 //! exist when the link is copied. And only the final listing shows which names the destination
 //! hides or rewrites.
+//!
+//! The job's receipts are its ledger, which records the versions of each source file and of its
+//! copy. A move removes only the version of the source that it has copied.
 
 use larder_core::{
     Attribute, Error, ErrorKind, RemovalCondition, Result, Validator, attribute::Route,

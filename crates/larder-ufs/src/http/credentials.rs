@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The cached credentials of a store, whichever cloud issues them.
+//! The cached credentials of a store, whichever cloud issues them. This is the one place where
+//! credentials are cached and renewed.
 //!
 //! A request waits for a load only if there is no valid credential, or if the store rejected the
 //! one it used. A credential that expires soon is refreshed in the background, and stays in use

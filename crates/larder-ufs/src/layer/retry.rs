@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Retries transient store errors with exponential backoff.
 //!
+//! This is the one retry policy for store requests. `multipart/flow.rs` and `s3/step.rs` apply it
+//! to the parts of uploads and to probes.
+//!
 //! A call is retried only if all of these hold:
 //! - It is idempotent. The layer never retries a write, because the first attempt consumes the
 //!   body; the S3 adapter retries its single requests, with the same `Retrier`.

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tracks which write preconditions a store enforces.
 //!
-//! A store that ignores a precondition returns 200, so the absence of an error proves nothing. Each
-//! precondition is assumed to be ignored until a probe shows that it is enforced. A precondition is
-//! probed the first time a write depends on it. The probe runs in a separate task, so that it
-//! cleans up even if the writer is cancelled. AWS S3 is not probed, because it defines these
-//! preconditions.
+//! Larder relies on a precondition only after seeing the store enforce it. A store that ignores a
+//! precondition returns 200, so the absence of an error proves nothing. Each precondition is
+//! assumed to be ignored until a probe shows that it is enforced. A precondition is probed the
+//! first time a write depends on it. The probe runs in a separate task, so that it cleans up even
+//! if the writer is cancelled. AWS S3 is not probed, because it defines these preconditions.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -2,6 +2,8 @@
 //! Admission control for store requests: concurrency and rate limits, priorities, adaptive
 //! throttling and hedging.
 //!
+//! Every request to a store is admitted here, readers before jobs.
+//!
 //! All mounts with the same endpoint share one queue and one estimate of the latency.
 //!
 //! These modules hold the policies, and do no I/O:

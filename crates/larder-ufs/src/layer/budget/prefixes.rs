@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the prefixes of a mount that the store throttles, and gives each its own rate limit.
+//! Throttling in one directory therefore does not slow down the others.
 //!
 //! Amazon S3 limits each prefix separately, other stores limit a bucket or an account, and none
 //! says which limit a request has hit. So a throttled request is attributed to its deepest
