@@ -2,8 +2,9 @@
 //! Turns the `async fn`s of a trait or an `impl` into methods that return a boxed future.
 //!
 //! The crate `async-trait` does the same with a lifetime for each reference, and `where` clauses
-//! between them. Those keep rustc from caching its proofs of `Send` (rust-lang/rust#87012), so it
-//! proves the whole client or worker again for each method. Here all references share one lifetime.
+//! between them. The clauses keep rustc from caching its proofs of `Send` (rust-lang/rust#87012),
+//! so rustc proves the whole client or worker again for each method. Here all references share one
+//! lifetime.
 //!
 //! Implementations of another crate's trait must use the macro that its declaration uses.
 

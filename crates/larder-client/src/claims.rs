@@ -60,13 +60,13 @@ impl Change<'_> {
     }
 }
 
-/// Where a request stands among those for the same names.
+/// Where a request stands among the requests for the same names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimOrder {
-    /// It waits for the earlier ones.
+    /// The request waits for the earlier requests.
     Last,
-    /// Its change still has a claim whose lease has lapsed. It passes those that wait for that, and
-    /// fails with `Exhausted` if another node holds a name.
+    /// The request's change still has a claim whose lease has lapsed. The request passes the others
+    /// that wait for that claim, and fails with `Exhausted` if another node holds a name.
     First,
 }
 

@@ -15,13 +15,13 @@ const MARKER_WORDS: [&str; 7] =
 /// Selects queued changes.
 #[derive(Debug, Clone, Copy)]
 pub enum UploadScope<'a> {
-    /// Those of one name, whether it is that of a file or of a directory.
+    /// The changes to one name, of a file or of a directory.
     Name(&'a Path),
     /// The creation of the directories above a path.
     Parents(&'a Path),
-    /// Those that a listing of this prefix shows, with a slash as its delimiter.
+    /// The changes that a listing of this prefix shows, with a slash as its delimiter.
     Level(&'a MountName, &'a str),
-    /// Those whose keys have this prefix.
+    /// The changes whose keys have this prefix.
     Prefix(&'a MountName, &'a str),
     /// All that this node has queued on a mount.
     Mount(&'a MountName),
@@ -30,9 +30,10 @@ pub enum UploadScope<'a> {
 /// The upload queues of a FUSE mount with write-back.
 #[async_trait]
 pub trait QueuedUploads: Debug + Send + Sync {
-    /// Sends the changes that are queued in `scope` now to the store, and waits for that.
+    /// Sends the changes that are queued in `scope` to the store at once, and waits until the store
+    /// has them.
     ///
-    /// Fails with `Unavailable` if one fails. It stays queued.
+    /// Fails with `Unavailable` if a change can't be sent. That change stays queued.
     async fn wait_for(&self, scope: UploadScope<'_>) -> Result<()>;
 
     /// Like [`Self::wait_for`], for the file or directory `top`. Also fails, once, if a change

@@ -25,7 +25,7 @@ use crate::{
 /// The upload queues that a node knows of.
 #[derive(Debug, Default)]
 pub(crate) struct KnownQueues {
-    /// Those of its own FUSE mounts, once they have queued something.
+    /// The queues of this node's FUSE mounts, once they have queued something.
     local: RwLock<Vec<Weak<dyn QueuedUploads>>>,
     pub(crate) peers: OnceLock<Weak<dyn PeerQueues>>,
 }

@@ -126,7 +126,7 @@ impl Membership {
     }
 
     /// Writes tombstones for the cache-only nodes whose grace period has ended, because their
-    /// machines come and go. One that returns joins again. A cache-only node that reaches nobody
+    /// machines come and go. A node that returns joins again. A cache-only node that reaches nobody
     /// may be the one that is cut off, so it forgets none.
     pub(crate) fn forget_cache_only(&mut self, now: Duration) {
         let is_old = |heard: Duration| now.saturating_sub(heard) > RING_GRACE_PERIOD;

@@ -37,7 +37,7 @@ impl ConnectionThreads {
         (0..cores.clamp(THREADS_MIN, THREADS_MAX)).map(start).collect::<Result<_>>().map(Self)
     }
 
-    /// Runs `connection` on one of the threads. It must register its socket there.
+    /// Runs `connection` on one of the threads. The future must register its socket on that thread.
     pub(crate) fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let idlest = self.0.iter().min_by_key(|it| Arc::strong_count(&it.connections));
         let thread = idlest.expect("there are threads");

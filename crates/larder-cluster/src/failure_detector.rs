@@ -33,7 +33,7 @@ pub(crate) async fn wait(clock: &Clock, time: Duration) -> bool {
 /// The smoothed round-trip time of hellos to all peers, in microseconds.
 ///
 /// If all peers answer slowly, the machine or the network is overloaded, and suspecting them would
-/// add to that. So the timeouts stretch, as in Lifeguard's local health awareness.
+/// add to the load. So the timeouts stretch, as in Lifeguard's local health awareness.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTrips(AtomicU32);
 

@@ -45,8 +45,8 @@ impl Cluster {
             if self.watchdog.is_healthy(self.settings.clock.elapsed()) {
                 self.round(round).await;
             }
-            // Shorten the wait after the first round. Its replies list all peers, and they should
-            // learn of this node before it handles any write.
+            // Shorten the wait after the first round. The replies of that round list all peers, and
+            // the peers should learn of this node before it handles any write.
             self.settings
                 .clock
                 .sleep(if round == 0 { PROBE_DELAY } else { HEARTBEAT_INTERVAL })

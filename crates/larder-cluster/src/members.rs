@@ -145,8 +145,8 @@ impl Membership {
         }
     }
 
-    /// Updates what this node says about itself, once per round. Its weight follows its capacity,
-    /// except during a handover, whose successors depend on it.
+    /// Updates what this node says about itself, once per round. The node's weight follows its
+    /// capacity, except during a handover, because the successors depend on the weight.
     pub(crate) fn update_about(&mut self, about: NodeInfo) {
         let settled = self.weight.observe(about.capacity_bytes);
         self.about = NodeInfo { instance: self.about.instance, ..about };

@@ -24,7 +24,8 @@ impl Rings {
         Self::default().with_members(members)
     }
 
-    /// Builds the rings from these, which is faster if few members differ.
+    /// Builds the rings for `members` from the existing rings, which is faster if few members
+    /// differ.
     pub(crate) fn with_members(&self, members: &[Member]) -> Self {
         let now = ring_of(&self.current, members.iter().filter(|member| !member.leaves));
         let leaves = members.iter().any(|member| member.leaves);

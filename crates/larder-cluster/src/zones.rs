@@ -31,7 +31,8 @@ impl ZoneNode<'_> {
 
 impl Membership {
     /// Implements [`larder_protocol::wire::peer::Peers::zones`]. A zone whose nodes are away is
-    /// listed while they keep their ring positions, unless they are cache-only: those come and go.
+    /// listed while the nodes keep their ring positions. Cache-only nodes that are away don't
+    /// count, because such nodes come and go.
     pub(crate) fn zones(&self) -> Vec<Zone> {
         if self.nodes().all(|it| it.member.zone.is_empty()) {
             return Vec::new();

@@ -22,8 +22,8 @@ pub struct ServerRun {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MountContinuity {
-    /// It took over the mount of its predecessor, with all open files.
+    /// The server took over the mount of its predecessor, with all open files.
     Adopted,
-    /// It mounted afresh.
+    /// The server mounted afresh.
     Mounted,
 }

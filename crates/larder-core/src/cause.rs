@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Why a request is sent to a store, so that the bill can be shown by cause.
 //!
-//! The cause belongs to a future, and tracked tasks inherit it from the one that spawns them. A
-//! request without one is a read or a write, as its operation says.
+//! The cause belongs to a future, and tracked tasks inherit the cause of the future that spawns
+//! them. A request without a cause is a read or a write, as its operation says.
 
 use std::{
     cell::Cell,

@@ -70,7 +70,7 @@ impl Fence {
         CURRENT.scope(Some(self), work)
     }
 
-    /// Runs `work` under both this fence and that of the enclosing [`Fence::scope`], if any.
+    /// Runs `work` under both this fence and the fence of the enclosing [`Fence::scope`], if any.
     pub fn nested_scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         Self { outer: Self::current().map(|outer| outer.own), ..self }.scope(work)
     }

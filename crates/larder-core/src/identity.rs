@@ -6,7 +6,7 @@
 //! `larderid`. It stays through edits, overwrites and renames.
 //!
 //! Other writers give no id. Two of their objects with the same name and version count as one file,
-//! as if it had been rewritten in place.
+//! as if the file had been rewritten in place.
 
 use crate::{Attributes, FileStatus};
 
@@ -18,7 +18,8 @@ pub fn assign(attributes: &mut Attributes, random: u64) {
     attributes.set_user_value(FIELD, format!("{random:x}"));
 }
 
-/// Makes the next version of a file keep the id of its `base`, or its lack of one.
+/// Makes the next version of a file keep the id of `base`. If `base` is known to have no id, the
+/// next version gets none.
 pub fn inherit(attributes: &mut Attributes, base: &FileStatus) {
     match id_of(base) {
         Some(id) => attributes.set_user_value(FIELD, id.to_owned()),

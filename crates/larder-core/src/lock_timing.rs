@@ -19,7 +19,8 @@ use prometheus_client::{
 };
 use rustix::time::{ClockId, clock_gettime};
 
-/// One in this many short holds is timed. It is prime, so that no repeating pattern hides one.
+/// One in this many short holds is timed. The number is prime, so that no repeating pattern hides a
+/// hold.
 const SAMPLE_INTERVAL: u32 = 127;
 /// The holds of cache files are few and long.
 const FILE_SAMPLE_INTERVAL: u32 = 7;

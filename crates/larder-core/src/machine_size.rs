@@ -26,7 +26,7 @@ pub struct MachineSize {
 impl MachineSize {
     const SMALL: Self = Self { threads: 2, memory_budget: BUDGET_PER_STEP };
 
-    /// Returns the size that was installed, or else that of a small machine.
+    /// Returns the size that was installed, or else the size of a small machine.
     pub fn current() -> Self {
         CURRENT.get().copied().unwrap_or(Self::SMALL)
     }

@@ -17,10 +17,10 @@ const OWN_FIELDS: &str = "larderposix";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Owners {
-    /// Those that were set through Larder.
+    /// The owners and bits that were set through Larder.
     #[default]
     Larder,
-    /// Also those that other tools have written.
+    /// Also the owners and bits that other tools have written.
     All,
     /// None, and changes to them are ignored.
     Off,

@@ -160,7 +160,8 @@ impl From<Key> for String {
     }
 }
 
-/// Returns the directory of the key `name` and those above it, each with its slash, the root last.
+/// Returns the directory of the key `name` and the directories above it, each with its slash, the
+/// root last.
 pub fn directories(name: &str) -> impl Iterator<Item = &str> {
     name.rmatch_indices('/').map(|(slash, _)| &name[..=slash]).chain([""])
 }

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides which definition of each mount applies, and keeps the mount table in step with that.
+//! Decides which definition of each mount applies, and keeps the mount table in step with the
+//! decision.
 //!
 //! A configuration wins over a command: first the node's own file and flags, then the mounts that
 //! it adopts from another node's, and last those of `larder mount`. Only a node that configures no

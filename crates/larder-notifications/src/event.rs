@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Finds the objects that a message names: in S3's own format, which MinIO and Ceph share, in that
-//! of EventBridge or CloudTrail, or in any of them inside an SNS envelope.
+//! Finds the objects that a message names: in S3's own format, which MinIO and Ceph share, in the
+//! format of EventBridge or CloudTrail, or in any of these formats inside an SNS envelope.
 
 use std::collections::BTreeSet;
 

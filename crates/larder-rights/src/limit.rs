@@ -16,7 +16,7 @@ pub struct Limits {
     pub bytes_per_second: Option<NonZeroU64>,
     /// The cache quota for data that the key brings into the cache.
     pub cache_bytes: Option<NonZeroU64>,
-    /// Whether that is a share of the whole cluster, and not a limit on each node.
+    /// Whether `cache_bytes` is a share of the whole cluster, and not a limit on each node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_share: bool,
 }

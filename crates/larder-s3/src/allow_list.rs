@@ -56,8 +56,8 @@ pub(crate) enum FieldAction {
 }
 
 /// Validates a request against the allow-lists. Presigned URLs carry `x-amz-*` headers as query
-/// parameters (*hoisted* headers). Those are moved back into `headers`, because some stores ignore
-/// them in the query.
+/// parameters (*hoisted* headers). Hoisted headers are moved back into `headers`, because some
+/// stores ignore them in the query.
 pub(crate) fn prepare(
     operation: Operation,
     query: &Query,

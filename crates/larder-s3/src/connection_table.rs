@@ -94,7 +94,7 @@ impl ConnectionTable {
         self.retiring.as_ref().map(HashSet::len)
     }
 
-    /// Closes the connections once they are idle. Spares those accepted after the end of
+    /// Closes the connections once they are idle. Spares the connections accepted after the end of
     /// keep-alive, which look idle only until their one request arrives.
     pub(crate) fn close(&mut self) {
         match &self.retiring {

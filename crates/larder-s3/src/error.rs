@@ -112,7 +112,7 @@ impl ErrorReply {
 }
 
 /// Maps an error kind to an HTTP status and an S3 code. SDKs retry 500 and 503, so all transient
-/// errors map to one of those.
+/// errors map to one of these two statuses.
 fn code_of(kind: ErrorKind) -> (StatusCode, &'static str) {
     match kind {
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory => {

@@ -3,7 +3,7 @@
 //!
 //! Closing a keep-alive connection races with the client's next request, which then fails. So the
 //! server first keeps serving, and sends `Connection: close` with every reply. A client that is
-//! active closes its connection itself, and its next one is accepted by either process.
+//! active closes its connection itself, and its next connection is accepted by either process.
 
 use std::time::Duration;
 

@@ -52,8 +52,8 @@ impl Checksum {
         Ok(Self::Sha256(hex::encode(hash.finish())))
     }
 
-    /// Reports a SHA-256 as a store would, so that jobs and S3 clients verify what they read. It
-    /// replaces the store's checksums, which may be those of parts.
+    /// Reports a SHA-256 as a store would, so that jobs and S3 clients verify what they read. The
+    /// SHA-256 replaces the store's checksums, which may be checksums of parts.
     pub(crate) fn apply_to(&self, attributes: &mut Attributes) {
         let Self::Sha256(sum) = self else { return };
         let Ok(sum) = hex::decode(sum) else { return };

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads the `OTEL_*` variables of the OpenTelemetry specification.
 //!
-//! As it prescribes, an empty variable counts as unset, and an unusable one is reported and
-//! replaced by its default. Unlike in an SDK, traces are off unless an endpoint or an exporter is
-//! named. Warnings never repeat headers or endpoints, which may hold secrets.
+//! As the specification prescribes, an empty variable counts as unset, and an unusable variable is
+//! reported and replaced by its default. Unlike in an SDK, traces are off unless an endpoint or an
+//! exporter is named. Warnings never repeat headers or endpoints, which may hold secrets.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 

@@ -201,7 +201,7 @@ impl<T> Queues<T> {
         granted
     }
 
-    /// Ends a prefetch. What it has fetched counts against its queue until it is read.
+    /// Ends a prefetch. The fetched bytes count against the ticket's queue until they are read.
     pub(super) fn finish(&mut self, ticket: &Ticket, fetched: Option<Prefetched>, now: Duration) {
         let Some(key) = self.keys.get_mut(&ticket.queue.key) else { return };
         let Some(queue) = key.queues.get_mut(&ticket.queue.name) else { return };

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Starts the entries of a batch concurrently, and returns them in order.
 //!
-//! Each entry is first polled in place. One that is cached is then complete, so a warm batch is
-//! read one entry at a time, without a task, into a buffer that is still in the CPU's cache. An
-//! entry that has to wait moves to a task, where it progresses even while the client is slow, and
-//! the entries after it are started too.
+//! Each entry is first polled in place. A cached entry is then complete, so a warm batch is read
+//! one entry at a time, without a task, into a buffer that is still in the CPU's cache. An entry
+//! that has to wait moves to a task, where it progresses even while the client is slow, and the
+//! entries after it are started too.
 //!
 //! The window is refilled when it is half empty, and not after each entry, so that many entries
 //! share one request to a peer.
@@ -38,7 +38,7 @@ pub trait BatchEntry: Send + 'static {
     /// Returns the number of bytes in the entry.
     fn length(&self) -> u64;
 
-    /// Drops the entry's buffers and its read, which it repeats when its turn comes.
+    /// Drops the entry's buffers and its read. The read is repeated when the entry's turn comes.
     fn suspend(&mut self);
 }
 

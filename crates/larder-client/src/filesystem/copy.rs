@@ -238,7 +238,8 @@ impl Filesystem {
         let from = self.store_profile(&from.mount)?;
         let to = self.store_profile(&to.mount)?;
         let mut route = Route::between(&from, &to);
-        // One file has no options, so it takes along whatever the two stores share.
+        // The copy of a single file has no options, so it takes along whatever the two stores
+        // share.
         route.with_storage_class = true;
         route.with_tags = route.to == StoreFamily::S3;
         Ok(route)

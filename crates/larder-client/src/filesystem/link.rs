@@ -3,8 +3,8 @@
 //! unused. Table formats commit this way, so the store itself must decide between two writers.
 //!
 //! After a lost response, a retry fails against its own first attempt. Equal content does not tell
-//! the two apart from another writer's file, so each link carries a random id in its metadata.
-//! So does a placeholder, the empty file that reserves a name.
+//! that attempt's file apart from another writer's file, so each link carries a random id in its
+//! metadata. A placeholder, the empty file that reserves a name, carries such an id too.
 
 use std::{sync::Arc, time::Duration};
 

@@ -30,7 +30,8 @@ use crate::{
 /// times.
 const MTIME_RESOLUTION: Duration = Duration::from_secs(1);
 /// How long a move waits for the reverse move of a node that is out of reach, and how often it
-/// checks. By then a node that runs has removed its source, and a frozen one has lost its fence.
+/// checks. After this wait, a running node has removed its source, and a frozen node has lost its
+/// fence.
 const REVERSE_MOVE_WAIT_MAX: Duration = Duration::from_secs(20);
 const REVERSE_MOVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -144,16 +145,18 @@ impl Filesystem {
 
     /// Excludes the changes that conflict with `change`, until the guard is dropped.
     ///
-    /// Fails with `Exhausted` if one of them takes too long, with `AlreadyExists` if another node
-    /// is creating the name, and with `Unavailable` if a removal or a move gets no lease.
+    /// Fails with `Exhausted` if a conflicting change takes too long, with `AlreadyExists` if
+    /// another node is creating the name, and with `Unavailable` if a removal or a move gets no
+    /// lease.
     pub async fn claim(&self, change: Change<'_>) -> Result<MoveGuard> {
         let claim = self.request_claim(change, ClaimOrder::Last).await?;
         let Change::MoveDirectory { from, to } = change else { return Ok(claim) };
         Ok(claim.with(self.worker.writes.lock_directories(from, to).await?))
     }
 
-    /// Claims a change again whose lease has lapsed, as it does when the arbiter changes. The
-    /// changes that wait for it go on waiting, but one that was out of reach may have come between.
+    /// Claims a change again after its lease has lapsed, as happens when the arbiter changes. The
+    /// changes that wait for the claim go on waiting, but a change on a node that was out of reach
+    /// may have come between.
     pub async fn reclaim(&self, lapsed: MoveGuard, change: Change<'_>) -> Result<MoveGuard> {
         match self.request_claim(change, ClaimOrder::First).await {
             // Both sides of a partition may have the name, and must not wait for each other.

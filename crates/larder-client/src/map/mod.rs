@@ -6,9 +6,10 @@
 //! the thread and is slower than a `read`. Mapped bytes are no more trustworthy than those from
 //! `read`, so the caller must verify the copy.
 //!
-//! A mapping keeps its file open, so it is owned by the open file ([`OpenFile::companion`]) and
-//! dropped with it. An evicted file thus frees its blocks immediately, even if a [`LazyMmap`] still
-//! refers to it. Dropping the [`LazyMmap`] also unmaps it, which frees the kernel's page tables.
+//! A mapping keeps its file open, so the open file owns the mapping ([`OpenFile::companion`]), and
+//! both are dropped together. An evicted file thus frees its blocks immediately, even if a
+//! [`LazyMmap`] still refers to the mapping. Dropping the [`LazyMmap`] also removes the mapping,
+//! which frees the kernel's page tables.
 
 mod bus_error;
 mod mapped;

@@ -56,8 +56,8 @@ impl ReadStream {
         let (first, reader) = self.into_parts();
         let first = first.and_then(|first| match first {
             BodyBytes::Bytes(bytes) => Some(ChecksummedChunk::of(bytes)),
-            // Discard a mapped first chunk. It was not marked as sent, so the reader will return
-            // its bytes again.
+            // Discard a mapped first chunk. The chunk was not marked as sent, so the reader will
+            // return the same bytes again.
             BodyBytes::Mapped(_) => None,
         });
         try_unfold((reader, first), |(mut reader, mut first)| async move {

@@ -48,8 +48,8 @@ impl ReadStream {
         reader.to_socket = false;
         let first = first.and_then(|first| match first {
             BodyBytes::Bytes(bytes) => Some(Ok(bytes)),
-            // Discard a mapped first chunk. It was not marked as sent, so the reader will return
-            // its bytes again.
+            // Discard a mapped first chunk. The chunk was not marked as sent, so the reader will
+            // return the same bytes again.
             BodyBytes::Mapped(_) => None,
         });
         let rest = try_unfold(reader, |mut reader| async move {

@@ -2,7 +2,8 @@
 //! Counts a future as busy, except while it is on standby.
 //!
 //! A task on standby must be busy again before the call that wakes it returns. So from its first
-//! standby on, it is polled with a waker that counts it. Other tasks allocate and lock nothing.
+//! standby on, the task is polled with a waker that counts the task as busy. Other tasks allocate
+//! and lock nothing.
 
 use std::{
     cell::Cell,
@@ -94,8 +95,8 @@ impl TaskKind {
 /// Marks a wait for something that may never happen, such as a program's next read. The enclosing
 /// tracked future is not busy while `wait` is pending.
 ///
-/// That also holds for the other branches of a `join!` or `select!`. If they can have work in
-/// flight, track them separately or use [`standby_if`].
+/// The other branches of a `join!` or `select!` do not count as busy either. If those branches can
+/// have work in flight, track them separately or use [`standby_if`].
 pub fn standby<F: Future>(wait: F) -> Standby<F> {
     standby_if(true, wait)
 }

@@ -22,8 +22,8 @@ use tokio::{runtime, sync::Notify};
 use super::{NAMES, PREDICTORS, Predictor, StatPredictor, waste::WasteAccount};
 use crate::{MachineSize, TaskKind};
 
-/// Maximum prefetches in flight. A predictor takes at most as many as it leaves free, so one is
-/// left for it even after each of the ten others has taken its half.
+/// Maximum prefetches in flight. A predictor takes at most as many permits as it leaves free. So
+/// the last predictor finds a permit even after each of the ten others has taken its half.
 pub(super) const BUDGET: usize = 1024;
 /// The time that a reader has at least to read what was prefetched for it.
 pub(super) const PERIOD: Duration = Duration::from_secs(60);

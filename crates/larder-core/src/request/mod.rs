@@ -12,13 +12,13 @@
 //!   whatever that task waits for meanwhile.
 //!
 //! A request that never waits costs two clock readings and two additions to per-thread counters. It
-//! allocates nothing and takes no lock: its activity is created, and it is entered in the table of
-//! waiting requests, only when it first waits.
+//! allocates nothing and takes no lock. Only its first wait creates its activity and its entry in
+//! the table of waiting requests.
 //!
 //! Times come from the system's monotonic clock and not from an injected one, because waits are
 //! marked in code that has no clock. They are only reported, and never affect a request.
 //!
-//! Lock order: a request's activity, then that of shared work. The table is locked alone.
+//! Lock order: a request's activity, then the activity of shared work. The table is locked alone.
 
 mod activity;
 mod current;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Peer traffic of batch reads: many small opens and reads travel to a peer in one request.
 //!
-//! The code that sends these calls is that of a single read. It learns from the current
+//! These calls are sent by the same code as for a single read. That code learns from the current
 //! [`BatchScope`] that other calls are about to follow, so that waiting for them pays.
 
 use std::sync::Arc;

@@ -100,9 +100,9 @@ pub struct InterestRequest {
     pub holds: Vec<(Topic, Duration)>,
     /// The topics whose holders the sender needs.
     pub topics: Vec<Topic>,
-    /// How long ago those changed, if they have.
+    /// How long ago `topics` changed, if they have.
     pub changed: Option<Duration>,
-    /// Those of them that the sender would like to change without asking for a while.
+    /// The subset of `topics` that the sender would like to change without asking for a while.
     pub wants_tokens: Vec<Topic>,
 }
 

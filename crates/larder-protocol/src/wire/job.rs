@@ -266,7 +266,7 @@ pub struct JobCounters {
     pub fetched_bytes: u64,
     /// Bytes that a load could not cache.
     pub not_kept_bytes: u64,
-    /// Those of them that a rule excludes from the cache.
+    /// The part of `not_kept_bytes` that a rule excludes from the cache.
     pub uncacheable_bytes: u64,
     /// Pages that the node evicted while the job ran.
     pub evicted_pages: u64,

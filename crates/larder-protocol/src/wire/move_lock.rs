@@ -51,7 +51,7 @@ pub struct MoveLock {
 /// A step of a rename, which the open files of other mounts follow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rename {
-    /// The old name. That of a directory ends with a slash.
+    /// The old name. A directory's name ends with a slash.
     pub from: Path,
     /// The new name.
     pub to: Path,
@@ -85,7 +85,7 @@ pub struct MoveGuard {
 }
 
 impl Rename {
-    /// Creates a step. `copies` pairs the version of each file with that of its copy.
+    /// Creates a step. `copies` pairs the version of each file with the version of its copy.
     pub fn new(from: Path, to: Path, copies: Option<&[(&Version, &Version)]>) -> Self {
         let changed =
             copies.map(|all| all.iter().copied().filter(|(original, copy)| original != copy));

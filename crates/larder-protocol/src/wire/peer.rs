@@ -114,9 +114,10 @@ pub enum PeerOperation {
         status: FileStatus,
         /// The time since the store confirmed the version in `status`.
         age: Duration,
-        /// The range to load. Unless it is a replica, it lies within one piece that the peer owns.
+        /// The range to load. Except for a replica, the range lies within one piece that the peer
+        /// owns.
         range: ByteRange,
-        /// Whether a user has asked for it, and not a node that leaves.
+        /// Whether a user has asked for the load, and not a node that leaves.
         #[serde(default)]
         displaces: bool,
         /// Whether the peer reads the range as its clients would, from the owners or their relays.
@@ -274,8 +275,8 @@ pub trait Peers: Debug + Send + Sync {
         Vec::new()
     }
 
-    /// Returns the nodes of another zone, or of this node's with itself. Those that are leaving are
-    /// left out, and so are cache-only nodes that are away.
+    /// Returns the nodes of another zone, or of this node's zone including this node. Leaves out
+    /// the nodes that are leaving, and the cache-only nodes that are away.
     fn nodes_in(&self, _zone: Option<&str>) -> Vec<CachingNode> {
         Vec::new()
     }

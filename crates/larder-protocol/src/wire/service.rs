@@ -181,7 +181,7 @@ pub trait LoadService: Send + Sync + Debug {
     /// Returns the capacity of the cache in bytes.
     fn cache_capacity(&self) -> u64;
     /// Attributes upcoming reads and cache fills of this file to the named access key, so that they
-    /// count against its quota, and as its evidence for prefetching.
+    /// count against the key's quota, and as the key's evidence for prefetching.
     fn charge(&self, path: Path, key: &str);
     /// Sets the source of the keys' permissions, which limit what is prefetched for them.
     fn set_read_permissions(&self, permissions: Arc<dyn ReadPermissions>);
@@ -205,7 +205,7 @@ pub trait WriteService: Send + Sync + Debug {
     /// Aborts a multipart upload, freeing its parts in the store.
     async fn abort_upload(&self, path: Path, upload: String) -> Result<()>;
     /// Begins a multipart upload to an object store, whose parts the caller sends one by one.
-    /// `base` is the file's current version, if parts are to be copied from that.
+    /// `base` is the file's current version, if parts are to be copied from that version.
     async fn begin_upload(
         &self,
         path: Path,

@@ -60,7 +60,8 @@ pub struct UploadRequest {
 pub trait OpenUpload: Send + Sync {
     /// Returns how many parts should be in flight.
     fn concurrency(&self) -> usize;
-    /// Sends a part. It replaces an earlier part with its number, whose call must have returned.
+    /// Sends a part. The part replaces an earlier part with the same number. The call that sent the
+    /// earlier part must have returned.
     async fn send(&self, part: FilePart) -> Result<()>;
     /// Has the store copy a part whose bytes the upload's base has at the same offset. Returns
     /// `false` if it can't, so that the part must be sent.

@@ -158,7 +158,7 @@ impl Identity {
     }
 
     /// Returns the mount name and the environment with which to evaluate policies for a request to
-    /// `mount`. For a snapshot, the name is that of its source mount.
+    /// `mount`. For a snapshot, the source mount's name is returned.
     fn environment<'a>(
         &self,
         mount: &'a str,

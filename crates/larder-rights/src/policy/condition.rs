@@ -309,8 +309,8 @@ impl ConditionKey {
         })
     }
 
-    /// Returns whether a key from the request's headers exists for this action. Those of a copy do
-    /// not apply to the read of its source.
+    /// Returns whether a key from the request's headers exists for this action. The headers of a
+    /// copy do not apply to the read of its source.
     fn applies_to(&self, request: &AccessRequest<'_>) -> bool {
         let is_write = request.action.starts_with("s3:Put") || request.action == "s3:CreateBucket";
         match self {

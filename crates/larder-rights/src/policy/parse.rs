@@ -158,7 +158,7 @@ impl<'a> JsonNode<'a> {
         Ok(conditions)
     }
 
-    /// Returns the field `NAME` or `NotNAME`, and whether it is the latter.
+    /// Returns the field `NAME` or `NotNAME`, and whether the field is `NotNAME`.
     pub(super) fn field_or_negation(&self, name: &str) -> Result<(Self, bool)> {
         match (self.field(name), self.field(&format!("Not{name}"))) {
             (Ok(_), Ok(at)) => Err(at.error(&format!("use {name} or Not{name}, not both"))),

@@ -23,8 +23,9 @@ const LOG_NAME: &str = "BATCH.GET.OBJECT";
 pub(super) struct Batch {
     pub(super) state: Arc<S3State>,
     pub(super) caller: Caller,
-    /// Held while an entry waits for the key's rate limit. A batch is so paced like a client that
-    /// sends one request at a time, and not refused like one that sends them all at once.
+    /// Held while an entry waits for the key's rate limit. This paces a batch like a client that
+    /// sends one request at a time. Otherwise the batch would be refused like a client that sends
+    /// them all at once.
     pub(super) pace: Mutex<()>,
     pub(super) _permit: BatchPermit,
 }

@@ -22,7 +22,7 @@ use crate::{keys::TOKEN, state::S3Call};
 /// Maximum total size of the fields before the file.
 const FIELDS_MAX: usize = 320 << 10;
 
-/// Maximum size of a chunk for s3s. It rejects one of 64 KiB that follows a carriage return.
+/// Maximum size of a chunk for s3s. s3s rejects a chunk of 64 KiB that follows a carriage return.
 const CHUNK_MAX: usize = 32 << 10;
 
 /// Maximum number of `${filename}` expansions in a key; the request is not yet authenticated.

@@ -174,8 +174,8 @@ impl TrackedDirectory {
         let same = self.pages.iter().position(|seen| seen.start == *start);
         let after = || self.pages.iter().position(continues).map(|before| before + 1);
         let at = same.or_else(after).unwrap_or(0);
-        // If the new listing page ends at the same key as the one it replaces, keep the pages after
-        // it. Otherwise discard them.
+        // If the new listing page ends at the same key as the page that it replaces, keep the later
+        // pages. Otherwise discard them.
         let old = self.pages.get(at);
         let ends_alike = old.is_some_and(|old| old.page.last() == page.last());
         let end = if ends_alike { at + 1 } else { self.pages.len() };

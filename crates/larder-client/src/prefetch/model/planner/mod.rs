@@ -82,7 +82,7 @@ pub(crate) struct ModelPlanner {
     pub(super) generation: u64,
     /// Set from a failed load to the next read, so that an outage causes no loop of retries.
     is_suspended: bool,
-    /// The number of consecutive touches of tensors. It stays once it is sufficient.
+    /// The number of consecutive touches of tensors. The count is kept once it is sufficient.
     touches: u32,
 }
 
