@@ -50,8 +50,8 @@ pub(crate) fn check_known(
     Err(Error::invalid(format!("there is no zone '{unknown}'; {hint}")))
 }
 
-/// Returns whether a selection includes this node. It does until the node has joined its cluster,
-/// so that a restart does not release pinned pages.
+/// Returns whether a selection includes this node. Every selection includes a node that has not
+/// joined its cluster yet, so that a restart does not release pinned pages.
 pub(crate) fn selects_local(
     filesystem: &Filesystem,
     mount: &MountName,

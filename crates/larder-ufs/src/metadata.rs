@@ -27,8 +27,8 @@ pub fn is_file(status: &FileStatus) -> bool {
     Fingerprint::parse(&status.version).is_some()
 }
 
-/// Returns the permissions of a local file, or those in an object's metadata. A local file's
-/// metadata includes its mode only if it differs from the default.
+/// Returns the permissions of a local file, or the permissions in an object's metadata. A local
+/// file's metadata includes its mode only if it differs from the default.
 pub fn permissions(status: &FileStatus) -> Option<u16> {
     posix(status).permissions.or(is_file(status).then(|| 0o644 | status.execute_permissions()))
 }
@@ -123,7 +123,7 @@ pub fn surplus_metadata(
     wanted: &Attributes,
     copy: &Attributes,
 ) -> Vec<Attribute> {
-    // A local file inherits its owners from the one that it replaces.
+    // A local file inherits its owners from the file that it replaces.
     let mut own = copy.clone();
     own.user.retain(|(name, _)| {
         route.to != StoreFamily::Directory || !matches!(name.as_str(), "uid" | "gid")
@@ -169,7 +169,7 @@ fn posix(status: &FileStatus) -> PosixMetadata {
 }
 
 /// Compares content types. A missing type matches a generic type, or the type guessed from the file
-/// name, because a file that is written without a type gets one of those.
+/// name, because a file that is written without a type gets one of these two types.
 fn is_same_type(key: &str, old: Option<&str>, new: Option<&str>) -> bool {
     match (old, new) {
         (Some(named), None) | (None, Some(named)) => {

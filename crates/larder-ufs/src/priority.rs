@@ -53,8 +53,9 @@ impl Priority {
         Self(Arc::new(PriorityState { foreground, raised: Notify::new(), holds_permit: true }))
     }
 
-    /// Creates the bulk priority of a read that feeds an upload to the same mount. Its body holds
-    /// no permit: such reads could take them all, and each would wait for its upload.
+    /// Creates the bulk priority of a read that feeds an upload to the same mount. The read's body
+    /// holds no permit. Otherwise such reads could take all permits, and each read would wait for
+    /// its upload.
     pub fn feeding_upload() -> Self {
         let foreground = AtomicBool::new(false);
         let raised = Notify::new();

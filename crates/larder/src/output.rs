@@ -42,7 +42,7 @@ impl Terminal {
     pub(crate) fn of_stdout() -> Self {
         let is_off = env::var_os("NO_COLOR").is_some_and(|it| !it.is_empty())
             || env::var_os("TERM").is_some_and(|it| it == "dumb");
-        // A table without a width of its own reports that of the terminal.
+        // A table without a width of its own reports the terminal's width.
         let width = comfy_table::Table::new().width().map_or(0, usize::from).clamp(80, 100);
         let is_terminal = io::stdout().is_terminal();
         let width = if is_terminal { width } else { usize::MAX };

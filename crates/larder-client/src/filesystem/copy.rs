@@ -82,8 +82,7 @@ impl Filesystem {
 
     /// Runs `at_server` if the store can make this copy, and `streamed` if it can't or refuses.
     ///
-    /// # Errors
-    /// That of the last one that ran.
+    /// Fails with the error of the last of the two futures that ran.
     pub async fn copy_by<T>(
         &self,
         grant: &Grant,

@@ -177,8 +177,9 @@ impl Jobs {
         }
     }
 
-    /// Loads the pinned data again after a start or a change of owners, on the lowest node. That
-    /// one may not notice a quick restart of another, which therefore checks the pins itself.
+    /// Loads the pinned data again after a start or a change of owners, on the lowest node. The
+    /// lowest node may not notice a quick restart of another node, so a restarted node checks the
+    /// pins itself.
     pub(super) async fn reload_pins(self) {
         let mut peers = self.0.live_peers();
         let mut due = self.pins().first().map(|_| self.0.clock().elapsed() + SETTLING_TIME);
@@ -246,8 +247,8 @@ impl Jobs {
         self.pins().iter().any(|pin| pin.path.parse().is_ok_and(has_zones) && !is_loaded(pin))
     }
 
-    /// Returns the jobs that load the pinned files again. Each reachable zone gets its own, so that
-    /// one that is too small does not stop the others.
+    /// Returns the jobs that load the pinned files again. Each reachable zone gets its own job, so
+    /// that a zone that is too small does not stop the others.
     fn reloads(&self) -> Vec<JobSpec> {
         let mut specs = Vec::new();
         for (PinReport { path, .. }, options) in self.0.pins.list() {

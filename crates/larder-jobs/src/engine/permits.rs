@@ -32,7 +32,8 @@ impl Permits {
         Self { semaphore, expected_length: LENGTH_MAX.into() }
     }
 
-    /// Waits until a file may start. One of unknown length is taken to resemble those before it.
+    /// Waits until a file may start. A file of unknown length is taken to resemble the earlier
+    /// files.
     pub(super) async fn acquire(&self, length: Option<u64>) -> OwnedSemaphorePermit {
         let length = length.unwrap_or_else(|| self.expected_length.load(Relaxed));
         let wanted = u32::try_from(length.min(LENGTH_MAX) / BYTES_PER_PERMIT).unwrap_or(1).max(1);

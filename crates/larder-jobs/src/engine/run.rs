@@ -270,7 +270,8 @@ impl JobRunner {
         }
     }
 
-    /// Cancels the subtasks. Those of the ranges `mine` end by themselves if they had a lease.
+    /// Cancels the subtasks. The subtasks of the ranges in `mine` end by themselves if they had a
+    /// lease.
     async fn end_subtasks(&self, mut tasks: JoinSet<SubtaskResult>, mut mine: BTreeSet<RangeId>) {
         while self.has_lost_lease()
             && !mine.is_empty()

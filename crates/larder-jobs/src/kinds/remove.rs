@@ -100,8 +100,9 @@ impl Remover {
     }
 
     /// Returns whether a file was definitely written after the job started. A timestamp in the
-    /// future does not count, because it indicates clock skew at the store. Nor does a newer ctime
-    /// alone, which this job causes when it removes another hard link to the file.
+    /// future does not count, because it indicates clock skew at the store. A newer ctime alone
+    /// does not count either, because this job changes the ctime when it removes another hard link
+    /// to the file.
     fn is_newer_than_job(&self, status: &FileStatus) -> bool {
         let date = status.modified.min(written_at(status));
         date.since(self.task.began) > CLOCK_SKEW_MAX

@@ -4,8 +4,8 @@
 //! meanwhile, counts as a failure of the job.
 //!
 //! An interrupted creation starts over, and reuses the copies already made for `--keep`. If the
-//! manifest was already written, the job recognizes it by its creation time and finishes, with the
-//! findings that it persisted before that write.
+//! manifest was already written, the job recognizes the manifest by its creation time and finishes.
+//! It then reports the findings that were persisted before the manifest.
 
 use std::time::Duration;
 

@@ -12,8 +12,8 @@ use larder_ufs::{Fingerprint, WritePrecondition};
 
 use crate::location::directory::Location;
 
-/// Returns a file's user-visible modification time: that of the original, if its metadata records
-/// one.
+/// Returns a file's user-visible modification time: the original's time, if the file's metadata
+/// records it.
 pub(crate) fn date(status: &FileStatus) -> SystemTime {
     let recorded =
         status.attributes.as_deref().and_then(|it| PosixMetadata::from_attributes(it).modified);

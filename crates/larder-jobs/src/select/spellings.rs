@@ -45,7 +45,8 @@ impl Spellings {
         Self { mounts, mount_points, spellings: Vec::new() }
     }
 
-    /// Adds a directory of the job, given by its mount, unless it is local, and its store URI.
+    /// Adds a directory of the job, given by its mount and its store URI. A local directory has no
+    /// mount.
     pub(crate) fn add_directory(&mut self, mount: Option<&MountName>, uri: &str) {
         let mounts = Arc::clone(&self.mounts);
         let own = mounts.iter().find(|it| Some(&it.name) == mount);

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The pinned directories and tables, and the rules that commands have set, as a replicated map.
 //!
-//! The entry of a table only names a snapshot. Each node resolves it to files by itself, from
-//! metadata that the cluster has cached, and has its worker pin those that it owns. A released pin
-//! keeps its entry, so that a restarting node knows where to look for pages that are still marked.
+//! The entry of a table only names a snapshot. Each node resolves the snapshot to files by itself,
+//! from metadata that the cluster has cached. The node's worker then pins the files that the node
+//! owns. A released pin keeps its entry, so that a restarting node knows where to look for pages
+//! that are still marked.
 //!
 //! The zones of a pin are in its job options. Releases that don't know that field ignore such a
 //! pin, so they never load its files into other zones.
@@ -366,7 +367,8 @@ impl Pins {
         Ok(())
     }
 
-    /// Returns the files of a pin's snapshot, or of the table's latest if that one has expired.
+    /// Returns the files of a pin's snapshot, or of the table's latest snapshot if the pinned
+    /// snapshot has expired.
     async fn resolve(&self, pin: &Pin) -> Result<Arc<[TableFile]>> {
         let Some(wanted) = &pin.snapshot else { return Ok(Arc::default()) };
         let caller = Caller::new(FrontEndKind::Control, Principal::User(u32::MAX));

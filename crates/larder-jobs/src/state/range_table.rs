@@ -116,9 +116,9 @@ impl RangeTable {
         self.in_round(round).filter(|range| !range.is_done)
     }
 
-    /// Picks the next range for node `me` among the live `nodes`: the first that is assigned to it,
-    /// otherwise the last one for which its turn comes soonest. `is_mine` identifies ranges that it
-    /// is already processing.
+    /// Picks the next range for node `me` among the live `nodes`: the first range that is assigned
+    /// to `me`, otherwise the last of the ranges for which the turn of `me` comes soonest.
+    /// `is_mine` identifies the ranges that `me` is already processing.
     pub(crate) fn next_for(
         &self,
         round: u8,
@@ -216,9 +216,10 @@ impl RangeTable {
     }
 }
 
-/// Returns how many of `nodes` may claim a range before `node`. It is 0 if the range is assigned to
-/// it, by its number or because the node claimed it. The others follow that node in order, but the
-/// first never waits long: it has started the job, so it can run it.
+/// Returns how many of `nodes` may claim a range before `node`. The result is 0 if the range is
+/// assigned to `node`, by the range's number or by a claim. The other nodes follow the assigned
+/// node in order. The first of `nodes` never waits long: it has started the job, so it is able to
+/// run the job.
 pub(crate) fn turn_of(range: &KeyRange, node: WorkerId, nodes: &[WorkerId]) -> usize {
     let at = nodes.iter().position(|it| *it == node).filter(|_| range.by != Some(node));
     at.map_or(0, |at| {

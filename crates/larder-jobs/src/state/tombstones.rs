@@ -4,9 +4,9 @@
 //! Nodes drop their oldest finished jobs. Without a tombstone, a node or a backup that returns with
 //! such a job still running would start it again everywhere. A tombstone holds no path.
 //!
-//! Every node derives the same entry from a job's end, and keeps those of the [`TOMBSTONES_MAX`]
-//! jobs that began last. An unknown job that is older than all of them is not accepted, so its
-//! returning node finds no majority for a lease.
+//! Every node derives the same entry from a job's end, and keeps the entries of the
+//! [`TOMBSTONES_MAX`] jobs that began last. An unknown job that is older than all these jobs is not
+//! accepted, so a node that returns with such a job finds no majority for a lease.
 
 use std::{path::Path, sync::Arc};
 
@@ -58,7 +58,8 @@ impl Tombstones {
         if number < last.number || (number == last.number && last.state.has_ended()) {
             return None;
         }
-        // The time is that of the outdated change, so that the job's real end replaces this one.
+        // Keep the time of the outdated change, so that the job's real end replaces the change made
+        // here.
         let why = last.why.clone().filter(|_| number == last.number);
         Some(StateChange { number, at: last.at, state: entry.parse()?, ending: None, why })
     }

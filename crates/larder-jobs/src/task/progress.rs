@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The progress of a job that runs as one operation on one node. It is recorded as a single range,
-//! so that it is persisted, gossiped and reported like that of any other job.
+//! The progress of a job that runs as one operation on one node. The progress is recorded as a
+//! single range, so that it is persisted, gossiped and reported as for any other job.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -187,7 +187,8 @@ impl Carrier {
             .collect()
     }
 
-    /// Returns the attributes of `copy`, with those that cost a lookup if it should have them.
+    /// Returns the attributes of `copy`, including the attributes that cost a lookup if the copy
+    /// should have them.
     async fn attributes_of_copy(&self, copy: &Entry, carried: &Carried) -> Result<Attributes> {
         let [tags, acl] = [Attribute::Tags, Attribute::Acl].map(|it| carried.attributes.has(it));
         let key = self.to.store_key(&copy.key)?;

@@ -196,8 +196,8 @@ impl Copier {
         Ok(to.stat(&first.key).await?.is_some() && !to.has_content(key).await?)
     }
 
-    /// Returns whether the local directory for `marker` exists. If `--delete` may empty it, or it
-    /// is being restored, marks it to be kept when empty.
+    /// Returns whether the local directory for `marker` exists. Marks the directory to be kept when
+    /// empty, if `--delete` may empty it or the job restores it.
     pub(crate) async fn keep_directory(&self, to: &Location, marker: &Entry) -> Result<bool> {
         if to.inspect(&marker.key).await != LocalEntryKind::Directory {
             return Ok(false);
@@ -277,7 +277,7 @@ impl Copier {
         transfer.round == FIRST && self.has_late_rounds
     }
 
-    /// Returns whether extra files will be removed later and the copy can wait for that.
+    /// Returns whether extra files will be removed later and the copy can wait for their removal.
     fn deletes_later(&self, transfer: Transfer<'_>) -> bool {
         self.removes_extra && (self.may_defer(transfer) || self.task.options.is_dry_run)
     }

@@ -72,9 +72,9 @@ impl<'a> Pair<'a> {
 }
 
 impl MatchPolicy {
-    /// Returns whether matching modification times show that the files are identical. They do not
-    /// if the ledger has recorded other versions, because one of the files has then changed
-    /// regardless of its timestamp.
+    /// Returns whether matching modification times show that the files are identical. Matching
+    /// times prove nothing if the ledger has recorded other versions, because one of the files has
+    /// then changed regardless of its timestamp.
     fn by_dates(self, from: &FileStatus, to: &FileStatus, known: Option<VersionDigest>) -> bool {
         let [one, other] = [from, to].map(|status| UnixMillis::from_system_time(date(status)));
         let counts = self.by_date && self.chosen.is_none() && known.is_none();

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The attributes that only Google's objects have: the Cloud KMS key and the storage class. A new
-//! object gets those of its bucket unless its request names others, even if it is a copy.
+//! object gets its bucket's key and class unless the request names others, even if the object is a
+//! copy.
 
 use http::HeaderMap;
 use larder_core::{Attributes, attribute::field};

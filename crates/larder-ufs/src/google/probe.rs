@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds out whether a mount can use composite uploads, before any data is sent.
 //!
-//! Its credentials must list, create, read and delete temporary objects, and the bucket must
-//! neither retain them nor give them a cold class. Few roles may read a bucket's settings, so the
-//! probe tries an empty object. If the bucket retains that one, later probes see it and stop.
+//! The mount's credentials must list, create, read and delete temporary objects, and the bucket
+//! must neither retain them nor give them a cold class. Few roles may read a bucket's settings, so
+//! the probe tries an empty object. If the bucket retains the empty object, later probes see it and
+//! stop.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Names, journals and removes the temporary objects of composite uploads.
 //!
-//! They are in the folder that Larder hides from its clients. The names of one upload share a
-//! prefix, which is its id in the journal, so a listing finds all that it has left behind.
+//! Temporary objects are in the folder that Larder hides from its clients. The names of one upload
+//! share a prefix, which is the upload's id in the journal. So one listing finds all that the
+//! upload has left behind.
 
 use std::{
     path::Path,

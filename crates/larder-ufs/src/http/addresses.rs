@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Spreads connections over the addresses of a host, and avoids those that respond slowly.
 //!
-//! Each connection starts at the next address. One whose last responses all took several times the
-//! host's median is *demoted* for a while: its connections are closed, and new ones try it last.
+//! Each connection starts at the next address. An address whose last responses all took several
+//! times the host's median is *demoted* for a while: its connections are closed, and new
+//! connections try it last.
 
 use std::{
     collections::HashMap,

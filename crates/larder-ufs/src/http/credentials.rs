@@ -81,9 +81,9 @@ struct FileStamp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Renewal {
     Unchanged,
-    /// There is a new one, but its provider issues a new one for every load.
+    /// There is a new credential, but the provider issues a new one for every load.
     Reissued,
-    /// It has expired or was rotated, and there is a new one.
+    /// The rejected credential has expired or was rotated, and there is a new credential.
     Replaced,
 }
 

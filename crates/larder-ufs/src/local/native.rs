@@ -57,7 +57,7 @@ pub(super) fn read(file: impl AsFd) -> Result<Attributes> {
         let prefix = match name.split('.').next() {
             Some("system") => field::ACL,
             Some("user" | "trusted") if !name.starts_with(OWN) => field::XATTR,
-            // It holds the owners that the FUSE mount shows.
+            // This attribute holds the owners that the FUSE mount shows.
             _ if is_directory && name == OWN => field::XATTR,
             // The system labels each new file itself.
             _ => continue,

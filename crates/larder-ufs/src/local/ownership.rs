@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The owners and modes that programs on the FUSE mount give to directories.
 //!
-//! They are only recorded, like the owners of a file. That needs no privilege, and changes nobody's
-//! access outside the mount. Without extended attributes, the directory gets the mode itself.
+//! These owners and modes are only recorded, like the owners of a file. Recording needs no
+//! privilege, and changes nobody's access outside the mount. Without extended attributes, the
+//! directory gets the mode itself.
 
 use std::os::fd::OwnedFd;
 
@@ -46,8 +47,9 @@ pub(super) fn set(directory: &OwnedFd, change: Ownership) -> Result<()> {
     xattr::write(directory, &attributes)
 }
 
-/// Returns the owners of a link in `directory`. It has no extended attributes, so they are its real
-/// ones. An unprivileged Larder can't give links away, so its own show the directory's owners.
+/// Returns the owners of a link in `directory`. A link has no extended attributes, so these are its
+/// real owners. An unprivileged Larder can't give links away, so the links that Larder owns show
+/// the directory's owners.
 pub(super) fn of_link(directory: &OwnedFd, link: &Stat) -> Ownership {
     let parent = (!geteuid().is_root()).then(|| status(directory).ok()?.attributes).flatten();
     let parent = Ownership::of(&parent.unwrap_or_default(), Owners::Larder);

@@ -338,7 +338,7 @@ struct WriteTarget<'a> {
     attributes: &'a Attributes,
     /// The owner, ACL and extended attributes for a new file.
     native: &'a Attributes,
-    /// Whether those take precedence over those of a file that it replaces.
+    /// Whether `native` takes precedence over the attributes of a file that the write replaces.
     names_owner: bool,
     is_rename: bool,
     precondition: WritePrecondition<'a>,

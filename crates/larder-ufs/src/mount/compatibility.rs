@@ -17,7 +17,7 @@ const IF_NONE_MATCH: [(PreconditionKind, &str); 4] = [
     (PreconditionKind::CompleteAbsent, "complete"),
     (PreconditionKind::CopyAbsent, "copy"),
 ];
-/// Those for `If-Match`.
+/// The requests on which a store may enforce `If-Match`, and their names in the manual.
 const IF_MATCH: [(PreconditionKind, &str); 6] = [
     (PreconditionKind::PutVersion, "put"),
     (PreconditionKind::PutPresent, "missing key"),

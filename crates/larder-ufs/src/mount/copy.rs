@@ -21,8 +21,8 @@ pub struct CopyOrigin<'a> {
     pub key: &'a Key,
     /// The source's metadata when it was last inspected.
     pub status: &'a FileStatus,
-    /// The attributes for the copy. Outside of S3 it gets those of the source, but a local file
-    /// that it replaces keeps its owner unless these name one.
+    /// The attributes for the copy. Outside of S3 the copy gets the source's attributes. But a
+    /// local file that the copy replaces keeps its owner, unless this field names an owner.
     pub attributes: &'a Attributes,
     /// The priority class of the copy request.
     pub urgency: Urgency,

@@ -2,7 +2,8 @@
 //! The one removal of a file, which every route calls.
 //!
 //! A removal that names a version sends it to the store as a precondition. Unless the store is
-//! known to enforce that, the file is also checked just before, under the lock of its key.
+//! known to enforce the precondition, the file is also checked just before, under the lock of its
+//! key.
 
 use larder_core::{Error, ErrorKind, Key, RemovalCondition, Result, Validator};
 

@@ -87,8 +87,8 @@ impl UploadJournal {
         Ok(file)
     }
 
-    /// Returns the uploads left by an earlier process. Those of this process are in flight, through
-    /// another mount of the bucket or with the previous settings of this one.
+    /// Returns the uploads left by an earlier process. The uploads of this process are in flight,
+    /// through another mount of the bucket or with this mount's previous settings.
     pub(crate) fn leftovers(&self) -> Vec<UploadJournalEntry> {
         self.files_of_earlier_processes().into_iter().filter_map(|it| self.read(it)).collect()
     }

@@ -55,7 +55,7 @@ impl<T: Clone> SentParts<T> {
         Self(Mutex::default())
     }
 
-    /// Runs `send`, whose outcome replaces that of any earlier send of `part`.
+    /// Runs `send`, whose outcome replaces the outcome of any earlier send of `part`.
     pub(crate) async fn record(
         &self,
         part: &FilePart,

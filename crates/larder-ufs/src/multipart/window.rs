@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides whether an upload has parts, and how many are in flight. This module does no I/O.
 //!
-//! Each acknowledged part gives two rates: its own, and that of the whole upload while it was in
-//! flight. The ratio of their maxima is the number of streams that were of use. The window is twice
-//! that number, so it grows while further streams add throughput, and stays small if they only
-//! share a saturated link.
+//! Each acknowledged part gives two rates: the part's own rate, and the rate of the whole upload
+//! while the part was in flight. The ratio of their maxima is the number of streams that were of
+//! use. The window is twice that number, so it grows while further streams add throughput, and
+//! stays small if they only share a saturated link.
 //!
 //! Doubling takes several rounds of slow parts. So if the first part is slow, the upload probes
 //! with a large window for one round.

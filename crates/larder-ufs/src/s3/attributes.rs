@@ -3,7 +3,8 @@
 //! Lock, tags and the ACL.
 //!
 //! A new object has only the encryption, lock and ACL that its request names or its bucket adds,
-//! even if it is a copy. So every write sends those of its [`Attributes`].
+//! even if the object is a copy. So every write sends the encryption, lock and ACL in its
+//! [`Attributes`].
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -296,7 +297,8 @@ impl S3Store {
         let uri = self.client.endpoint.uri(key);
         let reply = self.request_acl(&name).await?;
         let memory = &self.attribute_memory;
-        // That object may belong to another account, so only a denial for an own one is general.
+        // The object may belong to another account. So a denial counts for the whole bucket only if
+        // the ACL of an object that this mount wrote is denied too.
         let own = memory.last_written.lock().clone();
         if let Some(own) = own.filter(|_| reply.status() == StatusCode::FORBIDDEN)
             && !memory.has_read_acl.load(Ordering::Relaxed)

@@ -258,8 +258,8 @@ struct SortedListing<'a, P> {
 }
 
 impl<P: PageSource> SortedListing<'_, P> {
-    /// Returns `start`, or the position after its common prefix if a delimited listing groups it
-    /// under one.
+    /// Returns `start`, unless a delimited listing groups `start` under a common prefix. Then
+    /// returns the position after that prefix.
     fn skip_rolled_up(&self, start: String) -> String {
         let slash = start.get(self.prefix.len()..).and_then(|rest| rest.find('/'));
         match slash.filter(|_| self.is_delimited) {

@@ -149,7 +149,7 @@ impl S3Store {
         // below.
         match condition {
             // Send no `If-Match`: the version id already pins the version, and SeaweedFS would
-            // compare the ETag with that of the latest version.
+            // compare the ETag with the latest version's ETag.
             Condition::Match(_) if key.version_id().is_some() => {}
             Condition::Match(version) if !version.as_str().starts_with("W/") => {
                 headers.insert(IF_MATCH, header_value(&version.to_etag())?);

@@ -50,10 +50,10 @@ pub struct SqsMessage {
 }
 
 impl SqsQueue {
-    /// Creates a client without sending a request. The region is that of `settings`, or else the
-    /// one in the URL, or else that of the environment.
+    /// Creates a client without sending a request. The region comes from `settings`, or else from
+    /// the URL, or else from the environment.
     ///
-    /// Fails with `Invalid` if the URL or a setting is.
+    /// Fails with `Invalid` if the URL or a setting is invalid.
     pub fn new(
         url: &str,
         settings: &S3Config,
@@ -148,8 +148,8 @@ impl SqsQueue {
     }
 }
 
-/// Returns the region in a host name such as `sqs.eu-west-1.amazonaws.com`, or in that of a VPC
-/// endpoint.
+/// Returns the region in a host name such as `sqs.eu-west-1.amazonaws.com`, or in the host name of
+/// a VPC endpoint.
 fn region_in(host: &str) -> Option<String> {
     let mut labels = host.split('.').skip_while(|label| !matches!(*label, "sqs" | "sqs-fips"));
     labels.nth(1).filter(|label| label.contains('-')).map(str::to_owned)

@@ -134,7 +134,7 @@ impl S3Store {
     }
 }
 
-/// Returns whether a lifecycle rule can have erased versions below `prefix`. Its status and its
+/// Returns whether a lifecycle rule can have erased versions below `prefix`. The rule's status and
 /// number of days are ignored, because the store does not say what they were in the past.
 fn erases_versions(rule: &Element, prefix: &str) -> bool {
     let filter = rule.child("Filter").map(|filter| filter.child("And").unwrap_or(filter));

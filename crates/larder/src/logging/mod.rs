@@ -92,8 +92,8 @@ fn filter(level: &str) -> EnvFilter {
 /// s3s is silenced because it logs an error for every rejected request, which would let any client
 /// fill the disk. Rejections are counted in metrics instead.
 ///
-/// reqsign and the AWS SDK are silenced at every level, because they log tokens: the first with its
-/// credential providers, the second with its requests. Larder logs their errors itself.
+/// reqsign and the AWS SDK are silenced at every level, because they log tokens: reqsign with its
+/// credential providers, and the SDK with its requests. Larder logs their errors itself.
 fn directives(level: &str) -> String {
     const SILENCED: &str = "aws_=off,reqsign_core=off,reqsign_aws_core=off,reqsign_aws_v4=off,\
                             reqsign_file_read_tokio=off";

@@ -57,7 +57,7 @@ impl OpenDescriptors {
         }
     }
 
-    /// Sets `FD_CLOEXEC` on all other descriptors. LMDB, for one, opens its file without it.
+    /// Sets `FD_CLOEXEC` on all other descriptors. LMDB, for one, opens its file without this flag.
     pub(crate) fn close_others_on_exec(&self) {
         for number in Self::list().0.difference(&self.0) {
             // SAFETY: the call takes no pointer, and fails harmlessly on a closed descriptor.

@@ -2,7 +2,7 @@
 //! Finds the state directory of a standalone mount from its mount point, which is never accessed.
 //!
 //! A store gets the same directory each time that it is mounted there, with its cache and its
-//! pending uploads. Another store on that mount point must not find those.
+//! pending uploads. Another store on that mount point must not find that cache or those uploads.
 
 use std::{
     env,

@@ -78,7 +78,7 @@ fn server_command(uri: &str, point: &Path, options: &MountOptions) -> Result<Com
     command.args(options.has_write_back.then(|| format!("--write-back={name}")));
     command.args((!options.tolerates_outage).then_some("--require-stores"));
     command.args(options.is_noexec.then_some("--fuse-noexec"));
-    // The default configuration file is that of the user's main server.
+    // The default configuration file belongs to the user's main server.
     let config = options.config.as_deref().unwrap_or(Path::new("/dev/null"));
     command.arg("--config").arg(config);
     let mut layers = ConfigLayers::with_defaults();

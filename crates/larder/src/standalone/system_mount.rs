@@ -45,8 +45,8 @@ pub(crate) fn exit_code(words: &[OsString], exit: Exit) -> ExitCode {
     if is_helper && exit != Exit::Ok { FAILURE.into() } else { exit.code() }
 }
 
-/// Asks umount(8) to run its helper for `point`. It would otherwise look for that of all FUSE file
-/// systems. Only root can record this, and only `mount --fake` knows how.
+/// Asks umount(8) to run its helper for `point`. Otherwise umount would look for the helper that
+/// all FUSE file systems share. Only root can record this, and only `mount --fake` knows how.
 pub(super) fn register_for_unmount(source: &str, point: &Path) {
     if !rustix::process::geteuid().is_root() {
         return;

@@ -2,8 +2,8 @@
 //! Starts a server in the background, and returns once it is ready or has failed.
 //!
 //! The server is a new process in a session of its own, whose output goes to a file in the state
-//! directory. Until it is ready, this process copies that output to its own, so a failure reads as
-//! it does in the foreground.
+//! directory. Until the server is ready, this process copies the file to its own output, so a
+//! failure reads the same as in the foreground.
 
 use std::{
     collections::BTreeSet,

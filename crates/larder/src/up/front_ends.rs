@@ -186,7 +186,7 @@ impl FrontEnds {
         }
     }
 
-    /// Stops queuing uploads, and waits for those that are queued. That has no time limit, but
+    /// Stops queuing uploads, and waits for the queued uploads. The wait has no time limit, but
     /// ends when an upload fails.
     pub(super) async fn end_write_back(&self, filesystem: &Filesystem) -> CliResult {
         self.write_back.stop();

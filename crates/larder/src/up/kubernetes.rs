@@ -41,7 +41,7 @@ struct NodeMetadata {
 }
 
 impl KubernetesArgs {
-    /// Returns the configured zone, or else that of the Node.
+    /// Returns the configured zone, or else the zone of the Node.
     ///
     /// Fails if the Node can't be read, because the server would join the wrong ring.
     pub(super) async fn resolve_zone(&self, configured: Option<&str>) -> Result<String> {

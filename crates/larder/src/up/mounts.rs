@@ -78,7 +78,7 @@ pub(crate) fn add_saved_mounts(effective: &mut EffectiveConfig) -> Result<()> {
 }
 
 /// Returns whether a setting may refer to the mount `name`, although `config` does not define it:
-/// the node gets all its mounts at run time, or `larder mount` has ever defined this one.
+/// the node gets all its mounts at run time, or `larder mount` has ever defined `name`.
 pub(super) fn may_exist(config: &Config, name: &MountName) -> bool {
     config.mount.is_empty()
         || state_of(config).is_ok_and(|state| larder_mounts::was_ever_added(&state, name))

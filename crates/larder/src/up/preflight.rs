@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder up --preflight`: checks that this binary and its configuration could replace the running
-//! server, without disturbing that server. The validation is that of a reload (`validation`). This
-//! module adds what only a new process does: it opens the directories and stores, and mounts.
+//! server, without disturbing that server. The validation is the same as for a reload
+//! (`validation`). This module adds what only a new process does: it opens the directories and
+//! stores, and mounts.
 //!
-//! The running server starts this check. It may be of an older release, so the flag, its argument
-//! and [`PASSED`] are a protocol between releases.
+//! The running server starts this check. That server may be of an older release, so the flag, its
+//! argument and [`PASSED`] are a protocol between releases.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

@@ -17,14 +17,14 @@ pub(super) struct ShutdownSignals {
 /// How the server ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// It unmounts and closes its ports.
+    /// The server unmounts and closes its ports.
     Stop,
-    /// It leaves everything with the keeper and exits. A supervisor starts the successor.
+    /// The server leaves everything with the keeper and exits. A supervisor starts the successor.
     HandOver,
-    /// It leaves its mount with a separately started keeper, and exits. The successor may run in
-    /// another container.
+    /// The server leaves its mount with a separately started keeper, and exits. The successor may
+    /// run in another container.
     KeepMount,
-    /// It leaves everything with the keeper, and replaces itself with the successor.
+    /// The server leaves everything with the keeper, and replaces itself with the successor.
     Restart,
 }
 

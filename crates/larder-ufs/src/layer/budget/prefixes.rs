@@ -8,7 +8,7 @@
 //! the whole store is overloaded. A request obeys only the longest such prefix of its key.
 //! Reads and writes have separate limits, as at Amazon.
 //!
-//! Locking: the table's lock is taken before that of an admission controller.
+//! Locking: the table's lock is taken before an admission controller's lock.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

@@ -237,8 +237,9 @@ impl BudgetShare {
         result
     }
 
-    /// Waits until a request for `key` may be sent. Its outcome must be passed to [`Self::record`].
-    /// While its prefix is throttled it holds no permit, which leaves those to other prefixes.
+    /// Waits until a request for `key` may be sent. The request's outcome must be passed to
+    /// [`Self::record`]. A request that waits for a throttled prefix holds no permit, which leaves
+    /// the permits to other prefixes.
     pub(crate) async fn admit(&self, priority: &Priority, key: Access<'_>) -> Result<Permit> {
         self.wait_for_prefix(priority, key).await?;
         self.acquire_permit(priority).await

@@ -13,7 +13,8 @@ pub(crate) struct RateLimits {
 }
 
 impl RateLimits {
-    /// Looks up a mount's limits. A snapshot has those of its origin, and a bucket those of `*`.
+    /// Looks up a mount's limits. A snapshot has the limits of its origin, and a bucket has the
+    /// limits of `*`.
     pub(crate) fn of(mount: &MountName, listings: &[MountListing]) -> Self {
         let snapshot = SnapshotName::parse(mount).ok();
         let name = snapshot.map_or_else(|| mount.to_string(), |it| it.origin().to_string());

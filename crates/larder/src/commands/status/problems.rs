@@ -13,7 +13,7 @@ use crate::{
     output::Terminal,
 };
 
-/// The width of the severity column: that of `warning: `.
+/// The width of the severity column: the length of `warning: `.
 const LABEL_WIDTH: usize = 9;
 /// The number of lines that one problem may take in the summary.
 const LINES_PER_PROBLEM_MAX: usize = 4;
@@ -22,7 +22,8 @@ const LINES_PER_PROBLEM_MAX: usize = 4;
 #[derive(Debug)]
 pub(super) struct Problems(Vec<HealthProblem>);
 
-/// Returns the problems of a server. Those of an earlier release are derived from its status.
+/// Returns the problems of a server. For a server of an earlier release, the problems are derived
+/// from its status.
 pub(crate) fn problems_of(status: &StatusDocument) -> Vec<HealthProblem> {
     let mut problems = status.problems.clone().unwrap_or_else(|| health::problems(status, &[]));
     for problem in &mut problems {
