@@ -12,8 +12,8 @@ use super::{Finding, tree::Tree};
 /// Checks every Rust file that parses.
 pub(super) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     for file in tree.rust() {
-        if let Ok(parsed) = syn::parse_file(&file.text) {
-            PairedBindingVisitor { path: &file.path, findings }.visit_file(&parsed);
+        if let Ok(parsed) = file.syntax() {
+            PairedBindingVisitor { path: &file.path, findings }.visit_file(parsed);
         }
     }
 }

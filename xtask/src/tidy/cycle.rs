@@ -44,7 +44,7 @@ pub(super) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
         let name = path.strip_suffix(".rs").unwrap_or(path);
         let (folder, last) = name.rsplit_once('/').unwrap_or(("", name));
         // Syntax errors are reported by another rule.
-        let Ok(parsed) = syn::parse_file(&file.text) else { continue };
+        let Ok(parsed) = file.syntax() else { continue };
         if last == "tests" || folder.starts_with("bin") {
             continue;
         }
@@ -54,7 +54,7 @@ pub(super) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
             module.push(last.to_owned());
         }
         let mut source = Source { folder: folder.to_owned(), ..Source::default() };
-        source.visit_file(&parsed);
+        source.visit_file(parsed);
         crates.entry(root).or_default().insert(module, source);
     }
     for (root, modules) in &crates {

@@ -27,10 +27,10 @@ pub(super) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     for file in tree.rust() {
         check_header(file, findings);
         check_columns(file, findings);
-        match syn::parse_file(&file.text) {
+        match file.syntax() {
             Ok(parsed) => {
-                check_length(file, &parsed, findings);
-                check_functions(file, &parsed, findings);
+                check_length(file, parsed, findings);
+                check_functions(file, parsed, findings);
             }
             Err(error) => {
                 let found = Finding::new(&file.path, "syntax", format!("does not parse: {error}"));

@@ -27,8 +27,8 @@ pub(super) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
     };
     for file in tree.rust().filter(|file| is_checked(&file.path) && file.text.contains("spawn")) {
         // The rule `syntax` reports a file that does not parse.
-        if let Ok(parsed) = syn::parse_file(&file.text) {
-            SpawnVisitor { path: &file.path, findings }.visit_file(&parsed);
+        if let Ok(parsed) = file.syntax() {
+            SpawnVisitor { path: &file.path, findings }.visit_file(parsed);
         }
     }
 }

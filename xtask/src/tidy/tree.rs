@@ -5,7 +5,7 @@
 //! Build output, installed tools and version control data are skipped. Of large and non-UTF-8
 //! files, only the path is kept.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{cell::OnceCell, collections::BTreeSet, fs, path::Path};
 
 use anyhow::{Context, Result};
 
@@ -17,15 +17,20 @@ const FUZZ_INPUTS: [&str; 2] = ["fuzz/corpus", "fuzz/artifacts"];
 const BYTES_MAX: u64 = 2 << 20;
 
 /// One text file.
-#[derive(Debug)]
 pub(crate) struct File {
     /// The path relative to the root, with `/` as separator.
     pub(crate) path: String,
     /// The file's contents.
     pub(crate) text: String,
+    syntax: OnceCell<syn::Result<syn::File>>,
 }
 
 impl File {
+    /// Returns the file parsed as Rust. Parsing takes most of tidy's time, so it happens once.
+    pub(crate) fn syntax(&self) -> &syn::Result<syn::File> {
+        self.syntax.get_or_init(|| syn::parse_file(&self.text))
+    }
+
     /// Returns whether the file has the given extension.
     pub(crate) fn has_extension(&self, extension: &str) -> bool {
         self.path.strip_suffix(extension).is_some_and(|stem| stem.ends_with('.'))
@@ -33,7 +38,6 @@ impl File {
 }
 
 /// All text files, sorted by path.
-#[derive(Debug)]
 pub(crate) struct Tree {
     /// The files.
     pub(crate) files: Vec<File>,
@@ -67,7 +71,7 @@ impl Tree {
                     && entry.metadata()?.len() <= BYTES_MAX
                     && let Ok(text) = String::from_utf8(fs::read(entry.path())?)
                 {
-                    files.push(File { path, text });
+                    files.push(File { path, text, syntax: OnceCell::new() });
                 }
             }
         }
