@@ -27,9 +27,12 @@ def fill(origin, bucket, count, length=2_000):
 def test_a_copy_goes_on_after_a_crash_and_is_not_made_twice(two, origin, proxy):
     bodies = fill(origin, two.buckets["lake"], 300)
     proxy.delay(delay_ms=30)
+    # The last file is held back, so that the job can't end before the crash.
+    proxy.faults({"match": {"path_contains": "/0299"}, "action": {"delay": {"ms": 600_000}}})
     job = two.cli("cp", "--recursive", "--detach", "/lake/d", "/pond/copy").stdout.strip()
     until(lambda: 10 < jobs(two)[0]["tally"]["files"])
     two.kill()
+    proxy.faults()
     assert len(stored(origin, two.buckets["pond"])) < 300
     two.start()
     two.cli("jobs", job, "--follow")
