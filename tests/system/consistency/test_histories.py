@@ -189,3 +189,17 @@ def test_the_checker_allows_an_empty_file_only_on_a_mount_and_during_a_rewrite(w
     history = History(FRESHNESS_S)
     history.events = [Event(node, name, "lake/a", begin, end, wrote=1), Event(0, reader, "lake/a", 2, 4, saw=0)]
     assert bool(list(history.violations())) != is_allowed
+
+
+@pytest.mark.parametrize(("rewrite", "later", "is_allowed"), [
+    ({"end": 9}, "GET", True),
+    ({"end": 9}, "stat", False),
+    ({"end": 9, "error": "disconnected"}, "stat", True),
+    ({"end": 9, "name": "PUT"}, "GET", False),
+])
+def test_the_checker_lets_an_unsaved_file_show_only_on_the_mount(rewrite, later, is_allowed):
+    history = History(FRESHNESS_S)
+    stored = Event(1, "PUT", "lake/a", 1, 2, wrote=1)
+    unsaved = Event(**{"node": 1, "name": "rewrite", "key": "lake/a", "begin": 3, "wrote": 2} | rewrite)
+    history.events = [stored, unsaved, Event(0, "stat", "lake/a", 4, 5, saw=2), Event(0, later, "lake/a", 6, 7, saw=1)]
+    assert any(reason.startswith("rule 3") for reason, _ in history.violations()) != is_allowed

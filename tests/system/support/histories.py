@@ -17,6 +17,8 @@ import itertools
 import math
 
 ABSENT = "absent"
+# The requests that read through the mount.
+ON_MOUNT = ("stat", "read", "listdir", "follow", "append")
 # How long after a partition a node may still be catching up.
 CATCH_UP_S = 6
 # How long after a freeze a node may take to tell its kernel.
@@ -94,10 +96,23 @@ class History:
                 yield "rule 1, a value that nobody wrote", read
             else:
                 yield "rule 6, a cached precondition" if read.is_precondition else "rule 1, 2 or 5, stale", read
-        answered = Floor((read.end, min(it.begin for it in current)) for read, current in shown)
-        for read, current in shown:
-            if all(it.end < answered.at(read.begin) for it in current):
-                yield "rule 3, older than an earlier answer", read
+        for is_on_mount in (False, True):
+            binding = [(read, current) for read, current in shown if self.binds(read, current, is_on_mount)]
+            answered = Floor((read.end, min(it.begin for it in current)) for read, current in binding)
+            for read, current in shown:
+                if (read.name in ON_MOUNT) == is_on_mount and all(it.end < answered.at(read.begin) for it in current):
+                    yield "rule 3, older than an earlier answer", read
+
+    def binds(self, read, sources, is_on_mount):
+        """Whether a later answer, on the mount or over S3, must be as new as `read`, which `sources` explain.
+
+        A mount also shows another node's unsaved rewrite. S3 does not, and the mount itself falls back
+        to the stored file if the save fails or the writer's node does not answer."""
+        unsaved = [it for it in sources if it.name == "rewrite" and read.name in ON_MOUNT and read.begin < it.end]
+        return all(is_on_mount and it.error is None and not self.meets_fault(it) for it in unsaved)
+
+    def meets_fault(self, event):
+        return any(event.node in it.nodes and it.begin < event.end and event.begin < it.end + CATCH_UP_S for it in self.faults)
 
     def known_since(self, read):
         """The time whose state a read must show. The kernel answers some while its node does not run."""
@@ -120,7 +135,7 @@ class History:
     @staticmethod
     def saw_truncation(read, writes):
         """Whether `read` found the empty file of another node's rewrite. Only a mount shows it, as on NFS."""
-        return read.saw == 0 and read.name in ("read", "stat") and bool(rewrites_elsewhere(read, writes))
+        return read.saw == 0 and read.name in ON_MOUNT and bool(rewrites_elsewhere(read, writes))
 
     @staticmethod
     def lost_unsaved_file(read, writes):
@@ -135,8 +150,9 @@ class History:
             # The bytes of an open file are in the memory of its node, unless another node was still writing them.
             return any(event.begin < it.end and it.begin < event.end for it in crashes) or self.lost_unsaved_file(event, writes)
         if event.error == "ESTALE" and event.name == "rewrite":
-            # Its file was removed while it was open. A failed write has no end.
-            return any(it.wrote == ABSENT and event.begin < it.end and it.begin < event.begin + CATCH_UP_S for it in writes)
+            # Its file was removed while it was open, or another node has renamed a file over it.
+            removals = (it for it in writes if it.wrote == ABSENT or (it.name == "rename" and it.node != event.node))
+            return any(runs_between(event, it.begin, it.end) for it in removals)
         if event.error == "disconnected":
             return any(event.begin < it.end and it.begin < event.begin + 60 for it in crashes)
         if event.error == "EIO" and event.name == "rename":
