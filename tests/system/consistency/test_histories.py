@@ -203,3 +203,17 @@ def test_the_checker_lets_an_unsaved_file_show_only_on_the_mount(rewrite, later,
     unsaved = Event(**{"node": 1, "name": "rewrite", "key": "lake/a", "begin": 3, "wrote": 2} | rewrite)
     history.events = [stored, unsaved, Event(0, "stat", "lake/a", 4, 5, saw=2), Event(0, later, "lake/a", 6, 7, saw=1)]
     assert any(reason.startswith("rule 3") for reason, _ in history.violations()) != is_allowed
+
+
+@pytest.mark.parametrize(("writes", "is_allowed"), [
+    ([(1, "rename", 3, 6)], True),
+    ([(0, "rename", 3, 6)], False),
+    ([(1, "rewrite", 3, 6)], False),
+    ([(2, "DELETE", 1, 2), (1, "rewrite", 3, 6)], True),
+    ([(2, "DELETE", 1, 2), (2, "PUT", 2.1, 2.2), (1, "rewrite", 3, 6)], False),
+])
+def test_the_checker_lets_a_rewrite_fail_only_if_another_file_takes_its_name(writes, is_allowed):
+    history = History(FRESHNESS_S)
+    history.events = [Event(node, name, "lake/a", begin, end, wrote=ABSENT if name == "DELETE" else 1) for node, name, begin, end in writes]
+    history.events.append(Event(0, "rewrite", "lake/a", 4, wrote=2, error="ESTALE"))
+    assert [reason for reason, _ in history.violations()] == ([] if is_allowed else ["ESTALE"])

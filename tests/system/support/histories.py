@@ -150,8 +150,8 @@ class History:
             # The bytes of an open file are in the memory of its node, unless another node was still writing them.
             return any(event.begin < it.end and it.begin < event.end for it in crashes) or self.lost_unsaved_file(event, writes)
         if event.error == "ESTALE" and event.name == "rewrite":
-            # Its file was removed while it was open, or another node has renamed a file over it.
-            removals = (it for it in writes if it.wrote == ABSENT or (it.name == "rename" and it.node != event.node))
+            # Its file was removed while it was open, or another node has given the name to a new file.
+            removals = (it for it in writes if it.wrote == ABSENT or (it.node != event.node and makes_new_file(it, writes)))
             return any(runs_between(event, it.begin, it.end) for it in removals)
         if event.error == "disconnected":
             return any(event.begin < it.end and it.begin < event.begin + 60 for it in crashes)
@@ -191,6 +191,15 @@ class Floor:
 def runs_between(write, begin, end):
     """Whether `write` is in progress at some time between `begin` and `end`. A failed write has no end of its own."""
     return write.begin < end and begin < (write.end if write.error is None else write.begin + CATCH_UP_S)
+
+
+def makes_new_file(write, writes):
+    """Whether `write` is a rename, or a rewrite that may have found its file removed."""
+    if write.name != "rewrite":
+        return write.name == "rename"
+    removals = (it for it in writes if it.wrote == ABSENT and it.name != "start" and it.begin < write.end)
+    earlier = [it for it in writes if it.wrote != ABSENT and it.end < write.begin]
+    return any(all(it.begin < removal.end for it in earlier) for removal in removals)
 
 
 def rewrites_elsewhere(read, writes):
