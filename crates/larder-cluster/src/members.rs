@@ -146,7 +146,8 @@ impl Membership {
     }
 
     /// Updates what this node says about itself, once per round. The node's weight follows its
-    /// capacity, except during a handover, because the successors depend on the weight.
+    /// capacity. During a handover the weight stays fixed, because it decides which nodes receive
+    /// this node's data.
     pub(crate) fn update_about(&mut self, about: NodeInfo) {
         let settled = self.weight.observe(about.capacity_bytes);
         self.about = NodeInfo { instance: self.about.instance, ..about };

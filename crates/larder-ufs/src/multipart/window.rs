@@ -2,9 +2,9 @@
 //! Decides whether an upload has parts, and how many are in flight. This module does no I/O.
 //!
 //! Each acknowledged part gives two rates: the part's own rate, and the rate of the whole upload
-//! while the part was in flight. The ratio of their maxima is the number of streams that were of
-//! use. The window is twice that number, so it grows while further streams add throughput, and
-//! stays small if they only share a saturated link.
+//! while the part was in flight. The best rate of the upload, divided by the best rate of a part,
+//! is the effective parallelism. The window is twice that number, so it grows while further streams
+//! add throughput, and stays small if they only share a saturated link.
 //!
 //! Doubling takes several rounds of slow parts. So if the first part is slow, the upload probes
 //! with a large window for one round.

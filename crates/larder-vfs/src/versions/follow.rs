@@ -134,8 +134,10 @@ impl Versions {
         }
     }
 
-    /// Moves an inode to the current version, if the succession is at least as close as `least`.
-    /// Returns whether the file still exists.
+    /// Moves an inode to the current version, and returns whether the file still exists.
+    ///
+    /// `least` is the most drastic change that the inode follows. With `Edited`, it follows edits
+    /// and appends, but not an overwrite or a replacement.
     pub(crate) fn follow(&self, number: u64, least: Succession) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let Some((path, mut base)) = self.names.version_of(number) else {
@@ -189,8 +191,8 @@ impl Versions {
         }
     }
 
-    /// Gives up the data of `draft` for the stored file, if the succession is at least as close as
-    /// `least`.
+    /// Drops the data of `draft` in favour of the stored file, unless that file has changed more
+    /// drastically than `least` allows ([`Self::follow`]).
     pub(crate) async fn revert(&self, draft: &Draft, least: Succession) -> Result<()> {
         let filesystem = &self.namespace.filesystem;
         let path = draft.path();
