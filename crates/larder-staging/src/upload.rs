@@ -349,7 +349,7 @@ impl DraftState {
 
     /// Returns the attributes to store, with the modification time `time`.
     pub(crate) fn attributes_at(&self, time: SystemTime) -> Attributes {
-        let mut attributes = self.attributes.clone();
+        let mut attributes = self.attributes.clone().unarchived();
         PosixMetadata { permissions: Some(self.stat.permissions), modified: Some(time) }
             .apply_to(&mut attributes);
         if let Some((base, uri)) = self.stored.as_ref().zip(self.edits.uri(&self.path)) {

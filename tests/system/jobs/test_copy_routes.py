@@ -105,6 +105,28 @@ def test_to_another_server(minio, relay, larder_on):
     check_routes(larder, ROUTES, ("lake", near), ("far", far))
 
 
+@pytest.mark.parametrize("target", ["lake", "near", "far"])
+def test_a_restored_object_does_not_pass_its_archive_class_on(minio, relay, larder_on, tmp_path, target):
+    def restore(request):
+        if request.command in ("GET", "HEAD") and request.key.endswith("-from/f") and not request.query:
+            status, headers, body = request.forward()
+            return status, {**headers, "x-amz-storage-class": "GLACIER", "x-amz-restore": 'ongoing-request="false"'}, body
+        return None
+
+    relay.intercept = restore
+    lakes = {name: Lake(minio, larder_on) for name in ("lake", "near", "far")}
+    others = mount(f"s3://{lakes['near'].bucket}", "near", writable=True)
+    others += mount(f"s3://{lakes['far'].bucket}", "far", writable=True, endpoint=minio.url)
+    lakes["lake"].put("log-from/f", b"old")
+    larder = lakes["lake"].start(others, fuse=tmp_path / "mount", environment={"AWS_ENDPOINT_URL": relay.url})
+    routes = {name: ROUTES[name] for name in ("cp", "mv", "sync", "mv-r")}
+    check_routes(larder, routes, ("lake", lakes["lake"]), (target, lakes[target]))
+    with open(larder.fuse / "lake/log-from/f", "ab") as log:
+        log.write(b" and new")
+    assert lakes["lake"].stored("log-from/") == {"f": b"old and new"}
+    assert not [it.key for it in relay.answered if it.headers["x-amz-storage-class"] == "GLACIER"]
+
+
 @FULL
 def test_a_large_file_is_copied_in_parts_if_only_their_completion_is_conditional(minio, relay, larder_on):
     def overtake(request):

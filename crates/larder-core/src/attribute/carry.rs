@@ -169,7 +169,8 @@ impl Route {
         now: UnixMillis,
     ) -> Result<Carried> {
         source.remove_expired_retention(now);
-        let mut carried = Carried { attributes: source.writable(), ..Carried::default() };
+        let attributes = source.writable().unarchived();
+        let mut carried = Carried { attributes, ..Carried::default() };
         if self.distance != Distance::SameBucket {
             self.use_default_encryption(&mut carried, defaults)?;
         }

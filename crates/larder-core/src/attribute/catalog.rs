@@ -3,6 +3,9 @@
 
 use crate::{Attributes, UnixMillis, identity, rfc3339};
 
+/// The storage classes whose objects must be restored before they can be read.
+const ARCHIVE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
+
 /// Names and name prefixes in [`Attributes::passed_on`]. Stores' headers keep their own names.
 pub mod field {
     /// S3's encryption algorithm, and the prefix of its other encryption headers.
@@ -308,6 +311,16 @@ impl Attributes {
     pub fn writable(mut self) -> Self {
         self.passed_on.retain(|(name, _)| Attribute::of_field(name).is_some());
         Self { version_id: None, ..self }
+    }
+
+    /// Returns the attributes without a storage class that archives the object.
+    ///
+    /// A restored object still reports such a class. A copy or a new version that inherited the
+    /// class could not be read.
+    #[must_use]
+    pub fn unarchived(mut self) -> Self {
+        self.storage_class.take_if(|class| ARCHIVE_CLASSES.contains(&class.as_str()));
+        self
     }
 
     /// Returns how the file is encrypted.

@@ -23,8 +23,6 @@ const USER_BYTES_MAX: usize = 2 << 10;
 const POSIX_BYTES: usize = "x-amz-meta-mtime1700000000.123456789x-amz-meta-mode0100644".len();
 /// The mode that a file has if its store records none.
 const DEFAULT_MODE: u16 = 0o644;
-/// The storage classes that a copy within a store does not keep, so that it stays readable.
-const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
 /// Carries attributes from a task's source to its destination.
 #[derive(Debug)]
@@ -150,9 +148,7 @@ impl Carrier {
         let name = self.to.name(&copy.key);
         let mut missing = carried.missing_in(&found);
         // Lifecycle rules change the class of a mirror, so only a move or a restore insists on it.
-        let class = carried.attributes.storage_class.as_deref().unwrap_or_default();
-        if ARCHIVES.contains(&class) || !(self.moves() || is_snapshot_of(&self.task.from, &self.to))
-        {
+        if !(self.moves() || is_snapshot_of(&self.task.from, &self.to)) {
             missing.retain(|kind| *kind != Attribute::StorageClass);
         }
         // Files that other programs have downloaded have no headers, and are good copies anyway.

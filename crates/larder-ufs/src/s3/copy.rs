@@ -36,10 +36,6 @@ pub const COPY_PART_SIZE: u64 = 64 << 20;
 const SOURCE: &str = "x-amz-copy-source";
 const SOURCE_IF_MATCH: HeaderName = HeaderName::from_static("x-amz-copy-source-if-match");
 
-/// Storage classes whose objects must be restored before they can be read. Copies do not inherit
-/// these classes, so a copy of a restored object stays readable.
-const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
-
 /// The source of a copy: an object in this bucket or in another bucket of the same store.
 #[derive(Clone, Copy)]
 pub(crate) struct CopySource<'a> {
@@ -310,8 +306,8 @@ fn readable<T>(tags: Result<Option<T>>) -> Result<Option<T>> {
 /// Returns the attributes for a copy of `source`: `new` if given, otherwise the source's. The
 /// storage class defaults to the source's in both cases.
 fn attributes_of_copy(new: Option<&Attributes>, source: &FileStatus) -> Attributes {
-    let own = source.attributes.as_deref().cloned().unwrap_or_default();
-    let class = own.storage_class.clone().filter(|class| !ARCHIVES.contains(&class.as_str()));
+    let own = source.attributes.as_deref().cloned().unwrap_or_default().unarchived();
+    let class = own.storage_class.clone();
     let copy = new.cloned().unwrap_or(Attributes { storage_class: None, ..own }).writable();
     Attributes { storage_class: copy.storage_class.clone().or(class), ..copy }
 }
