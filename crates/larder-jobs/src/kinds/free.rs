@@ -61,8 +61,12 @@ impl Operation for Free {
         progress.checkpoint().await?;
         if self.recursive {
             let Path { mount, key } = &request.path;
-            let is_freed =
-                |it: &Path| it.mount == *mount && format!("{}/", it.key).starts_with(key.as_str());
+            // Eviction goes by prefix, but the pin of `/data2` is not below `/data`.
+            let directory = key.as_str().trim_end_matches('/');
+            let is_freed = |pin: &Path| {
+                let is_below = format!("{}/", pin.key).starts_with(&format!("{directory}/"));
+                pin.mount == *mount && (directory.is_empty() || is_below)
+            };
             context.pins.release(is_freed).await?;
         }
         let FreeReply { files, bytes, unconfirmed } = tokio::select! {
