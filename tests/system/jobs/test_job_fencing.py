@@ -187,6 +187,16 @@ def test_one_node_of_two_goes_on_once_the_other_is_forgotten(make_nodes, store):
     until(lambda: left(store) < count)
 
 
+def test_a_stop_that_lacks_a_majority_shows_in_the_job_and_completes_later(make_nodes, store):
+    survivor, lost = nodes = make_nodes(2)
+    job = begin_removal(nodes, store)
+    lost.kill()
+    assert survivor.cli("jobs", "stop", job, check=False).returncode == 1
+    until(lambda: "is being stopped" in report(survivor, job).get("waiting", ""))
+    lost.start()
+    until(lambda: report(survivor, job)["state"] == "stopped")
+
+
 @pytest.fixture
 def far_nodes(store, tmp_path):
     """Three nodes in network namespaces of their own, and those namespaces."""

@@ -209,9 +209,16 @@ impl TrackedJob {
         let state = ending.map_or(*state, |_| JobState::Running);
         counters.limit_moving_bytes(state, bytes_found);
         let retrying = self.retrying.as_ref().filter(|_| state == JobState::Running);
+        let waiting = match (&self.waiting, ending) {
+            (Some(why), Some(JobState::Stopped)) => {
+                Some(format!("the job is being stopped; {why}"))
+            }
+            (Some(why), _) => Some(why.clone()),
+            (None, _) => retrying.map(|it| format!("retrying after: {it}")),
+        };
         let mut report = JobReport {
             rate: None,
-            waiting: self.waiting.clone().or(retrying.map(|it| format!("retrying after: {it}"))),
+            waiting,
             job: Job { voters: Vec::new(), ..self.job.clone() },
             state,
             outcome: JobOutcome::default(),
