@@ -115,15 +115,26 @@ pub(super) fn rules(reports: &[RuleReport], cached: &str) -> Table {
     for rule in reports {
         // Its size is the room for all pins.
         let is_pin = rule.path.starts_with("pinned");
+        let usage = |figure: String| if counts_files(rule) { figure } else { "-".to_owned() };
         rules.add_row([
             sanitize(&rule.path),
             if is_pin { "pin".to_owned() } else { rule_settings(rule) },
             if is_pin || rule.is_cluster_wide { "the cluster" } else { "each node" }.to_owned(),
-            rule.resident_files.to_string(),
-            ByteSize(rule.resident_bytes).to_string(),
+            usage(rule.resident_files.to_string()),
+            usage(ByteSize(rule.resident_bytes).to_string()),
         ]);
     }
     rules
+}
+
+/// Returns whether the cache counts the files of a rule. If the rule has no say in eviction, they
+/// count for the rule above it.
+fn counts_files(rule: &RuleReport) -> bool {
+    let limits = [rule.pin_bytes, rule.ttl_s, rule.quota_bytes, rule.quota_files];
+    limits.iter().any(Option::is_some)
+        || rule.names_priority
+        || !(rule.inherits && rule.cache)
+        || rule.resident_files > 0
 }
 
 /// Formats a rule's settings, such as `pin 10 GiB, priority high, ttl 7d 0h, quota 20 GiB, quota 5
