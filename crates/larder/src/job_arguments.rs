@@ -264,6 +264,12 @@ pub(crate) fn format_flags(choice: &JobOptions) -> String {
         Some(SkipCriterion::Name) => " --no-overwrite",
         None => "",
     };
+    flags += &match choice.pin_seconds {
+        Some(0) => " --pin".to_owned(),
+        Some(seconds) => format!(" --pin --for {seconds}s"),
+        None => String::new(),
+    };
+    flags += if choice.is_everywhere { " --everywhere" } else { "" };
     flags += if choice.drops_protection { " --drop-protection" } else { "" };
     flags += if choice.is_metadata_only { " --metadata" } else { "" };
     flags += if choice.links { " --links" } else { "" };

@@ -119,6 +119,8 @@ def test_verify_reports_as_rclone_does(one, old, new, tmp_path):
     told = one.cli("verify", "--report", tmp_path / "report", "/old", "/new", check=False)
     lines = ["* /old/other", "+ /old/missing", "- /new/extra", "= /old/same"]
     assert told.returncode == 1 and sorted((tmp_path / "report").read_text().splitlines()) == lines
+    assert "after a repair, run `larder jobs" in told.stderr
+    assert "4/4 files" in one.cli("jobs").stdout
     assert "3 files, 3 B verified in" in one.cli("verify", "/old").stderr
 
 

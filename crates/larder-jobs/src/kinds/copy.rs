@@ -151,7 +151,8 @@ impl FileWork for CopyWork {
         let too_many = |limit: String| {
             format!(
                 "{extra_files} of the {there_files} files in {to} are not in {from}, more than \
-                 {limit}: nothing was removed; raise the limit with --max-delete"
+                 {limit}: nothing was removed; raise the limit with --max-delete, or with \
+                 max_delete in a schedule"
             )
         };
         let why = if files == 0 {

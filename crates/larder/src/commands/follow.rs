@@ -341,9 +341,13 @@ pub(super) fn report_outcome(last: &JobReport, missing: &str, format: Format) ->
         }
         (count, _) => {
             let retry = format!("`larder jobs {} --retry-failed", last.job.id);
+            let (when, purpose) = match only_verifies(&last.job.work) {
+                true => ("after a repair, ", "check again"),
+                false => ("", "retry"),
+            };
             let rest = match count > counters.errors.len() as u64 {
-                true => format!("run {retry} --report FILE` to retry and list them all"),
-                false => format!("run {retry}` to retry"),
+                true => format!("run {retry} --report FILE` to {purpose} and list them all"),
+                false => format!("{when}run {retry}` to {purpose}"),
             };
             let files = display::count(count, "file");
             Err(CliError::failed(format!("{files} failed; see above; {rest}")))
@@ -351,12 +355,23 @@ pub(super) fn report_outcome(last: &JobReport, missing: &str, format: Format) ->
     }
 }
 
+/// Returns whether the failures of such a job are mostly findings, which a retry only repeats.
+fn only_verifies(kind: &JobKind) -> bool {
+    matches!(kind, JobKind::Verify(_) | JobKind::Scan { .. } | JobKind::Check { .. })
+}
+
+/// Formats the progress of a job that has finished `done` files, such as `3/8+ files`.
+pub(super) fn file_progress(report: &JobReport, done: u64) -> String {
+    // A file that is only at the destination can fail, although no listing of the source found it.
+    let total = report.files_found.max(done);
+    let more = if report.is_listed { "" } else { "+" };
+    format!("{done}/{total}{more} files")
+}
+
 fn summary(last: &JobReport) -> String {
     let counters = &last.counters;
     let took = display::duration(last.since.since(last.job.began));
-    let verifies =
-        matches!(last.job.work, JobKind::Verify(_) | JobKind::Scan { .. } | JobKind::Check { .. });
-    if verifies && !last.job.options.is_dry_run {
+    if only_verifies(&last.job.work) && !last.job.options.is_dry_run {
         let files = display::count(counters.same_files, "file");
         let bytes = HumanBytes(counters.same_bytes);
         let is_check = matches!(last.job.work, JobKind::Check { .. });
@@ -429,9 +444,7 @@ impl ProgressReporter {
         }
         let counters = &report.counters;
         let done = counters.bytes_done();
-        let found = if report.is_listed { "" } else { "+" };
-        let count = counters.files_done();
-        let files = format!("{count}/{}{found} files", report.files_found);
+        let files = file_progress(report, counters.files_done());
         self.bar.set_length(report.bytes_found);
         self.bar.set_position(done);
         let now = self.clock.elapsed();

@@ -12,7 +12,7 @@ use larder_control::{
 
 use super::{
     display, filter_warnings,
-    follow::{JobSubmission, report_outcome, watch},
+    follow::{JobSubmission, file_progress, report_outcome, watch},
     layout, server,
 };
 use crate::{
@@ -102,13 +102,13 @@ fn print_job(report: &JobReport, format: Format) -> CliResult {
 }
 
 fn row(report: &JobReport) -> [String; 5] {
-    let JobReport { job, rate, counters, files_found, bytes_found, is_listed, .. } = report;
+    let JobReport { job, rate, counters, bytes_found, .. } = report;
     let count = match job.work {
         // Its failures are nodes, not files.
         JobKind::Free { .. } => counters.files,
         _ => counters.files_done(),
     };
-    let found = if *is_listed { "" } else { "+" };
+    let files = file_progress(report, count);
     let failed = match counters.failed_files {
         0 => String::new(),
         failed => format!(", {failed} failed"),
@@ -123,7 +123,7 @@ fn row(report: &JobReport) -> [String; 5] {
         job.id.clone(),
         display::timestamp(job.began),
         JobOutcome::from_report(report).to_string(),
-        format!("{count}/{files_found}{found} files, {done} of {total}{failed}{rate}"),
+        format!("{files}, {done} of {total}{failed}{rate}"),
         job.work.to_string() + &format_flags(&job.options),
     ]
 }
