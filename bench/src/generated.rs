@@ -107,7 +107,8 @@ impl Bucket {
     /// Returns the object with this key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<Object> {
-        self.objects_from(key).next().filter(|it| it.0 == key).map(|it| it.1)
+        let (next_key, object) = self.objects_from(key).next()?;
+        (next_key == key).then_some(object)
     }
 
     /// Returns the objects whose keys are not below `key`, in order.
@@ -123,7 +124,9 @@ impl Bucket {
         let mut generated = generated.peekable();
         let mut written = written.map(|(key, object)| (key.clone(), object.clone())).peekable();
         std::iter::from_fn(move || match (generated.peek(), written.peek()) {
-            (Some(one), Some(other)) if other.0 < one.0 => written.next(),
+            (Some((generated_key, _)), Some((written_key, _))) if written_key < generated_key => {
+                written.next()
+            }
             (Some(_), _) => generated.next(),
             (None, _) => written.next(),
         })

@@ -82,7 +82,7 @@ fn micros_per_item(plan: &Plan, count: u64, name: Name, work: Work) -> Result<f6
     };
     let arguments = vec![
         format!("--config={}", config.display()),
-        format!("--mount=written={}", settings.mount.1),
+        format!("--mount=written=file://{}", files.display()),
         "--writable=written".into(),
     ];
     let larder =

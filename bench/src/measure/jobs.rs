@@ -53,6 +53,15 @@ struct Setup {
     folder: PathBuf,
 }
 
+/// What one tool has taken in each round.
+#[derive(Clone, Default)]
+struct Samples {
+    /// Files per second.
+    rates: Vec<f64>,
+    /// Seconds of CPU time.
+    cpu: Vec<f64>,
+}
+
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let folder = plan.scratch_folder()?;
@@ -67,15 +76,16 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         let results = setup.rounds(set, &tools, 3)?;
         for (name, theirs) in ["rclone", "s5cmd"].into_iter().zip(&results[1..]) {
             let case = format!("{} of {}, vs {name}", set.count, set.name());
-            rows.push(row(&case, "files / s", [&results[0].0, &theirs.0], Bound::AtLeast(1.0)));
-            rows.push(row(&case, "CPU s", [&results[0].1, &theirs.1], Bound::AtMost(0.5)));
+            let ours = &results[0];
+            rows.push(row(&case, "files / s", [&ours.rates, &theirs.rates], Bound::AtLeast(1.0)));
+            rows.push(row(&case, "CPU s", [&ours.cpu, &theirs.cpu], Bound::AtMost(0.5)));
         }
     }
     let two = setup.nodes(plan, 2, FEW)?;
     let one = setup.nodes(plan, 1, FEW)?;
     let results = setup.rounds(SMALL, &[CopyTool::Larder(&two), CopyTool::Larder(&one)], 1)?;
     let case = format!("two nodes vs one, {FEW} requests each");
-    rows.push(row(&case, "files / s", [&results[0].0, &results[1].0], Bound::AtLeast(1.9)));
+    rows.push(row(&case, "files / s", [&results[0].rates, &results[1].rates], Bound::AtLeast(1.9)));
     Ok(rows)
 }
 
@@ -156,13 +166,8 @@ impl Setup {
     }
 
     /// Returns the files per second and CPU seconds of each tool in each round.
-    fn rounds(
-        &self,
-        set: FileSet,
-        tools: &[CopyTool<'_>],
-        rounds: usize,
-    ) -> Result<Vec<(Vec<f64>, Vec<f64>)>> {
-        let mut results = vec![(Vec::new(), Vec::new()); tools.len()];
+    fn rounds(&self, set: FileSet, tools: &[CopyTool<'_>], rounds: usize) -> Result<Vec<Samples>> {
+        let mut results = vec![Samples::default(); tools.len()];
         let clock = Clock::system();
         let [old, new] = [0, 1].map(|side| self.stores[side].1.bucket(BUCKET).join(set.name()));
         for turn in 0..rounds * tools.len() {
@@ -176,8 +181,8 @@ impl Setup {
             let began = clock.elapsed();
             let before = cpu()?;
             self.copy(tools[at], set)?;
-            results[at].0.push(set.count as f64 / (clock.elapsed() - began).as_secs_f64());
-            results[at].1.push(cpu()? - before);
+            results[at].rates.push(set.count as f64 / (clock.elapsed() - began).as_secs_f64());
+            results[at].cpu.push(cpu()? - before);
             run(Command::new("diff").arg("-rq").args([&old, &new]))?;
             run(Command::new("rm").arg("-rf").args([&new, &self.folder.join("between")]))?;
         }

@@ -144,11 +144,12 @@ impl Larder {
             }
         };
         isolate(&mut command, settings.store.as_ref());
+        let (mount_name, mount_uri) = &settings.mount;
         command
             .arg("up")
             .args(["--state".as_ref(), state.as_os_str()])
             .args(["--cache", &format!("{}:{}", cache.display(), options.cache)])
-            .args(["--mount", &format!("{}={}", settings.mount.0, settings.mount.1)])
+            .args(["--mount", &format!("{mount_name}={mount_uri}")])
             .args(["--s3", &s3.to_string(), "--http", &http.to_string()])
             .args(&options.arguments);
         if let Some(folder) = &settings.fuse {

@@ -7,7 +7,7 @@ use std::{
     io::{self, SeekFrom},
 };
 
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream, stream::TryChunksError};
 use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, MissingAttributes, Result, SnapshotName,
@@ -247,7 +247,7 @@ impl SnapshotBuilder<'_> {
         let mut last = None;
         while let Some(block) = blocks.next().await {
             let mut entries = Vec::new();
-            for (listed, entry) in block.map_err(|failed| failed.1)? {
+            for (listed, entry) in block.map_err(|TryChunksError(_, error)| error)? {
                 if last.replace(listed.key.clone()).is_some_and(|last| last >= listed.key) {
                     return Err(Error::unsupported("the store does not list keys in sorted order"));
                 }

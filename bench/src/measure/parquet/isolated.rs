@@ -49,10 +49,12 @@ pub(super) fn measure(tables: &Tables<'_>, rounds: usize, own_cache: OwnCache) -
                 let ours = run_through()?;
                 (run_direct()?, ours)
             };
-            if theirs.1 != ours.1 {
+            let (their_cost, their_digest) = theirs;
+            let (our_cost, our_digest) = ours;
+            if their_digest != our_digest {
                 bail!("{case}: the result of query {query} differs from the direct run");
             }
-            record(rows, ours.0, theirs.0);
+            record(rows, our_cost, their_cost);
         }
     }
     let sums = cost::rows(&case).into_iter().enumerate().map(|(figure, row)| {

@@ -22,8 +22,15 @@ const COMPACTION_FACTOR: u64 = 64;
 /// The most nodes for which the node that has started a job waits before it claims a range.
 const FIRST_NODE_TURN_MAX: usize = 5;
 
-/// Identifies and orders a range: its round, its exclusive start key, and its level, highest first.
-pub(crate) type RangeId = (u8, String, Reverse<u8>);
+/// Identifies a range. Ids are ordered by their fields, from the first to the last.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RangeId {
+    round: u8,
+    /// The key after which the range starts.
+    after: String,
+    /// Reversed, so that a compacted range comes before its parts.
+    level: Reverse<u8>,
+}
 
 /// All ranges of a job.
 #[derive(Debug, Clone, Default)]
@@ -50,7 +57,7 @@ pub(crate) enum Coverage {
 
 /// Returns the id of a range.
 pub(crate) fn range_id(range: &KeyRange) -> RangeId {
-    (range.round, range.after.clone(), Reverse(range.level))
+    RangeId { round: range.round, after: range.after.clone(), level: Reverse(range.level) }
 }
 
 impl RangeTable {
@@ -155,7 +162,7 @@ impl RangeTable {
     }
 
     fn in_round(&self, round: u8) -> impl DoubleEndedIterator<Item = &KeyRange> + Clone {
-        let first = |round| (round, String::new(), Reverse(u8::MAX));
+        let first = |round| RangeId { round, after: String::new(), level: Reverse(u8::MAX) };
         self.0.range(first(round)..first(round + 1)).map(|(_, range)| range)
     }
 
@@ -321,7 +328,7 @@ mod tests {
         }
         // A range that the node claimed but is not processing, as after a restart.
         assert_eq!(next(&table, 2), Some(1));
-        let busy = |at: &RangeId| ["000001", "000003"].contains(&at.1.as_str());
+        let busy = |at: &RangeId| ["000001", "000003"].contains(&at.after.as_str());
         let more = table.next_for(0, WorkerId(2), &nodes, busy).map(|found| found.number);
         assert_eq!(more, Some(2), "expected the last unclaimed range");
         assert_eq!(

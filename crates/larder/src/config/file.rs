@@ -24,7 +24,8 @@ impl ConfigLayers {
         let (spans, values) = match parsed {
             Ok(parsed) => parsed,
             Err(error) => {
-                for error in std::iter::once(error).chain(DeTable::parse_recoverable(text).1) {
+                let (_, other_errors) = DeTable::parse_recoverable(text);
+                for error in std::iter::once(error).chain(other_errors) {
                     reader
                         .report(error.span().map_or(0, |span| span.start), error.message().trim());
                 }
