@@ -64,14 +64,15 @@ impl CopySource<'_> {
         Ok(headers)
     }
 
-    /// Returns whether a precondition failure may be spurious. For multipart objects with large
-    /// parts, SeaweedFS compares the precondition with the wrong ETag.
-    fn may_be_spurious_failure<T>(&self, copied: &Result<T>) -> bool {
+    /// Returns whether a copy has failed its precondition although the source is unchanged. For
+    /// multipart objects with large parts, SeaweedFS compares the precondition with the wrong ETag.
+    pub(super) async fn is_spurious_failure<T>(&self, copied: &Result<T>) -> Result<bool> {
         let kind = copied.as_ref().err().map(Error::kind);
-        self.is_exact
+        let is_suspect = self.is_exact
             && !self.store.enforces_copy_source()
             && matches!(kind, Some(ErrorKind::Stale | ErrorKind::AlreadyExists))
-            && self.status.version.to_etag().contains('-')
+            && self.status.version.to_etag().contains('-');
+        Ok(is_suspect && Box::pin(self.is_current()).await?)
     }
 
     /// Fails if the source has been replaced, unless the store would have refused to copy it.
@@ -166,7 +167,7 @@ impl S3Store {
         };
         let whole = |from| self.copy_single(from, &target, &copy, are_new);
         let mut copied = whole(from).await;
-        if from.may_be_spurious_failure(&copied) && from.is_current().await? {
+        if from.is_spurious_failure(&copied).await? {
             copied = whole(CopySource { is_exact: false, ..from }).await;
             if copied.is_ok() {
                 from.check_unchanged().await?;

@@ -81,8 +81,25 @@ impl S3Store {
         }
     }
 
-    /// Copies a range of `source` as a part, and again after a transient failure.
+    /// Copies a range of `source` as a part. The caller must call [`CopySource::check_unchanged`]
+    /// before it completes the upload.
     pub(super) async fn put_copied_part(
+        &self,
+        to: ActiveUpload<'_>,
+        number: u64,
+        source: &CopySource<'_>,
+        range: Range<u64>,
+    ) -> Result<UploadedPart> {
+        let copied = self.copy_range(to, number, source, range.clone()).await;
+        if !source.is_spurious_failure(&copied).await? {
+            return copied;
+        }
+        let any_version = CopySource { is_exact: false, ..*source };
+        Box::pin(self.copy_range(to, number, &any_version, range)).await
+    }
+
+    /// Sends the request that copies a part, and again after a transient failure.
+    async fn copy_range(
         &self,
         to: ActiveUpload<'_>,
         number: u64,
