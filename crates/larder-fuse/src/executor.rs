@@ -32,7 +32,7 @@ use std::{
 
 use larder_client::Filesystem;
 use larder_core::{
-    Error, Result, TaskKind,
+    Error, ErrorKind, Result, TaskKind,
     background::InFlightCounter,
     request::{RequestTimer, Wait},
 };
@@ -327,6 +327,8 @@ impl Executor {
         let (code, logging) = to_errno(error);
         if logging == ErrorLogging::Log {
             self.log_limiter.warn(self.filesystem.clock().elapsed(), operation, error);
+        } else if error.kind() == ErrorKind::Stale {
+            tracing::debug!(operation = operation.0, %error, "FUSE operation found a stale file");
         }
         code
     }

@@ -8,6 +8,7 @@ histories of each kind, of under a minute each.
 
 import collections
 import concurrent.futures
+import datetime
 import functools
 import math
 import multiprocessing
@@ -44,6 +45,7 @@ def site(request, tmp_path_factory):
             for bucket in FRESHNESS_S:
                 store.s3.create_bucket(Bucket=bucket)
             environment = {"AWS_ENDPOINT_URL": store.url, **store.environment()}
+            environment["LARDER_LOG"] = "info,larder_fuse::executor=debug"
             with machines.cluster(tmp_path_factory.mktemp("nodes"), mounts, environment, has_fuse=True) as nodes:
                 if len(nodes) == LARGE:
                     wait_for_registration(nodes)
@@ -126,6 +128,15 @@ def record_history(site, seed):
     return history
 
 
+def log_around(event, nodes):
+    """What the node of `event` has logged in the seconds after it began, such as the cause of an errno."""
+    if event.node is None:
+        return ""
+    began = time.time() - time.monotonic() + event.begin
+    first, last = (datetime.datetime.fromtimestamp(began + it, datetime.UTC).strftime("%FT%T.%f") for it in (0, 3))
+    return "".join(f"\n    {line}" for line in nodes[event.node].log.read_text().splitlines() if first <= line < last)
+
+
 @pytest.mark.parametrize("seed", range(HISTORIES))
 def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     nodes = site[2]
@@ -134,7 +145,8 @@ def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     found = collections.defaultdict(list)
     for reason, event in history.violations():
         found[reason, event.name].append(event)
-    reports = [f"{len(events)} times {history.describe(reason, events[0])}" for (reason, _), events in found.items()]
+    reports = [f"{len(events)} times {history.describe(reason, events[0])}{log_around(events[0], nodes)}"
+               for (reason, _), events in found.items()]
     done = collections.Counter(event.name for event in history.events if event.error is None)
     print(sum(done.values()), "requests,", len(history.faults), "faults")
     assert not reports, "\n".join(reports)
