@@ -35,4 +35,5 @@ def settled(larder):
     """Waits until no upload is pending, and returns the files that were kept aside."""
     until(lambda: waiting(larder)["files"]["count"] == 0)
     entries = waiting(larder)["kept"]["oldest"]
-    return {it["path"].removeprefix("/lake/"): pathlib.Path(it["place"]).read_bytes() for it in entries}
+    # A power cut can tear the record that has a file's path.
+    return {it.get("path", it["place"]).removeprefix("/lake/"): pathlib.Path(it["place"]).read_bytes() for it in entries}
