@@ -87,7 +87,7 @@ def test_five_gigabytes_go_on_at_their_last_part(make_nodes, new, tmp_path):
     until(lambda: jobs(nodes[0])[0]["state"] == "done", 120, progress=new.proxy.requests, interval=0.5)
     copy = new.server.directory / "data" / new.bucket / "large"
     assert filecmp.cmp(copy, tmp_path / "old" / "large", shallow=False)
-    assert len(new.asked("PUT")) <= 320 + 8
+    assert len(new.asked("PUT", status=200)) == 320, "only the parts that the kill has interrupted are sent again"
 
 
 @pytest.mark.parametrize("broken", ["source", "destination", "copy", "vanished"])

@@ -43,10 +43,10 @@ class Side:
         get = lambda key: self.s3.get_object(Bucket=self.bucket, Key=key)["Body"].read()
         return {key: get(key) for key in self.tags()}
 
-    def asked(self, method):
-        """Without the requests of Larder's probes."""
+    def asked(self, method, status=None):
+        """The paths of the requests, or of those answered with `status`, without those of Larder's probes."""
         lines = map(json.loads, self.proxy.log.read_text().splitlines())
-        paths = [line["path"] for line in lines if line["method"] == method]
+        paths = [line["path"] for line in lines if line["method"] == method and status in (None, line["status"])]
         return [it for it in paths if "/probe-" not in it and "?object-lock" not in it]
 
     def hurt(self, method, path, action, **more):
