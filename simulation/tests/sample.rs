@@ -28,22 +28,30 @@ fn a_seed_replays_exactly() {
     }
 }
 
-#[test]
-fn a_request_costs_as_many_messages_in_a_cluster_of_five_times_the_size() {
-    let [small, large] = ["10", "50"].map(|nodes| {
-        let report =
-            String::from_utf8(simulate(&["--messages", nodes]).stdout).expect("it is text");
-        let figure = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
-        report.lines().filter_map(figure).collect::<Vec<_>>()
-    });
-    assert_eq!((small.len(), large.len()), (5, 5));
-    assert!(small.iter().zip(&large).all(|it| *it.1 <= 1.5 * it.0), "{small:?} and {large:?}");
-}
+/// Tests of what a workload costs. `./check` leaves them to `./check --rest`.
+mod costs {
+    use super::simulate;
 
-#[test]
-fn teams_in_a_full_cache_keep_their_bounds() {
-    let output = simulate(&["--cache", "2", "--first", "6", "--count", "2"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    #[test]
+    fn a_request_costs_as_many_messages_in_a_cluster_of_five_times_the_size() {
+        let [small, large] = ["10", "50"].map(|nodes| {
+            let report =
+                String::from_utf8(simulate(&["--messages", nodes]).stdout).expect("it is text");
+            let figure = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
+            report.lines().filter_map(figure).collect::<Vec<_>>()
+        });
+        assert_eq!((small.len(), large.len()), (5, 5));
+        assert!(
+            small.iter().zip(&large).all(|(small, large)| *large <= 1.5 * small),
+            "{small:?} and {large:?}"
+        );
+    }
+
+    #[test]
+    fn teams_in_a_full_cache_keep_their_bounds() {
+        let output = simulate(&["--cache", "2", "--first", "6", "--count", "2"]);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    }
 }
 
 #[test]
