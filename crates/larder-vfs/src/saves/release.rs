@@ -65,8 +65,9 @@ impl SavePipeline {
 
     /// Closes a released handle, after saving its remaining writes under the fence of its lock.
     ///
-    /// Writes remain if the lock's holder wrote to a mapping after `close`, or if the close was
-    /// deferred. The background upload must not save them, because it is not fenced.
+    /// A handle can have unsaved writes if the lock's holder wrote to a memory mapping after
+    /// `close`, or if the close was deferred. The background upload must not save them, because
+    /// it is not fenced.
     fn close_under_fence(self: &Arc<Self>, handle: Arc<DraftHandle>) {
         let holder = match *handle.deferred_close.lock() {
             Some(DeferredClose::AwaitingRelease { holder, .. }) => Some(holder),

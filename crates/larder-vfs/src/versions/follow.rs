@@ -191,8 +191,9 @@ impl Versions {
         }
     }
 
-    /// Drops the data of `draft` in favour of the stored file, unless that file has changed more
-    /// drastically than `least` allows ([`Self::follow`]).
+    /// Discards the data of `draft`, so that its inode shows the stored file again.
+    ///
+    /// As in [`Self::follow`], `least` limits how the stored file may have changed meanwhile.
     pub(crate) async fn revert(&self, draft: &Draft, least: Succession) -> Result<()> {
         let filesystem = &self.namespace.filesystem;
         let path = draft.path();
