@@ -29,7 +29,7 @@ use crate::{
     adoption::{DRAINED, MountDescriptors, MountRecord, resend_unavailable_reason},
     device::Device,
     mount_updater::MountUpdater,
-    mount_watch::MountWatch,
+    mount_watch::{MountLoss, MountWatch},
     mountpoint::{self, MountLine, UnmountMode},
     negotiate,
     process_access::process_access_warning,
@@ -61,7 +61,6 @@ pub const READ_AHEAD_KB: u32 = 4096;
 #[derive(Debug)]
 pub struct FuseFrontEnd {
     mountpoint: PathBuf,
-    /// Its `major:minor` distinguishes the mount from a later one at the same path.
     line: MountLine,
     device: Arc<Device>,
     server: FuseServer,
@@ -258,10 +257,9 @@ impl FuseFrontEnd {
         self.server.vfs.is_adopted()
     }
 
-    /// Returns the mount's device number, or `None` once it is unmounted or its connection aborted.
+    /// Returns the mount's device number, or `None` if programs do not reach it at its mount point.
     pub fn device_number(&self) -> Option<u64> {
-        let is_alive = self.device.is_connected() && self.is_ours().unwrap_or(true);
-        self.line.device_number().filter(|_| is_alive)
+        self.line.device_number().filter(|_| self.watch().loss().is_none())
     }
 
     /// Returns duplicates of the descriptors that keep the mount alive, or `None` if it has no
@@ -324,19 +322,16 @@ impl FuseFrontEnd {
 
     /// Returns the handle through which the owner of the mount table reports its changes.
     pub fn updater(&self) -> MountUpdater {
-        MountUpdater {
-            vfs: Arc::downgrade(&self.server.vfs),
-            mountpoint: self.mountpoint.clone(),
-            device: self.line.device.clone(),
-        }
+        MountUpdater { vfs: Arc::downgrade(&self.server.vfs), watch: self.watch() }
     }
 
     /// Returns a handle that tells whether programs still reach the mount.
     pub fn watch(&self) -> MountWatch {
-        let mountpoint = self.mountpoint.clone();
-        let number = self.line.device.clone();
-        let channel = Arc::downgrade(&self.server.channel);
-        MountWatch { mountpoint, number, device: Arc::downgrade(&self.device), channel }
+        MountWatch {
+            line: self.line.clone(),
+            device: Arc::downgrade(&self.device),
+            channel: Arc::downgrade(&self.server.channel),
+        }
     }
 
     /// Returns the files that are being written, or `None` without a staging directory.
@@ -367,10 +362,7 @@ impl FuseFrontEnd {
         }
         let mountpoint = self.mountpoint.clone();
         let shown = mountpoint.display();
-        let mut remaining = DetachedMount::Nothing;
-        if self.is_ours()? {
-            remaining = self.detach().map_err(|error| unmount_error(&mountpoint, error))?;
-        }
+        let remaining = self.detach().map_err(|error| unmount_error(&mountpoint, error))?;
         if remaining == DetachedMount::Nothing {
             self.session.wait_for_end(END_WAIT_MAX);
         }
@@ -379,21 +371,26 @@ impl FuseFrontEnd {
         Ok(())
     }
 
-    /// Returns whether this mount is still the one at the mount point.
-    fn is_ours(&self) -> Result<bool> {
-        let line = mountpoint::mounted_at(&self.mountpoint)?;
-        Ok(line.is_some_and(|line| line.device == self.line.device))
+    /// Unmounts once, unless the path leads to another mount or to none.
+    fn detach_if_ours(&self, how: UnmountMode) -> io::Result<()> {
+        let is_ours = match self.watch().loss() {
+            None => true,
+            // A mount that responds belongs to another server.
+            Some(MountLoss::Aborted) => mountpoint::is_dead(&self.mountpoint),
+            Some(MountLoss::Unmounted | MountLoss::Covered(_)) => false,
+        };
+        if is_ours { mountpoint::detach(&self.mountpoint, how) } else { Ok(()) }
     }
 
     fn detach(&mut self) -> io::Result<DetachedMount> {
         // Only root can tell a busy mount from one that it may not unmount.
         if !rustix::process::geteuid().is_root() {
-            mountpoint::detach(&self.mountpoint, UnmountMode::Lazily)?;
+            self.detach_if_ours(UnmountMode::Lazily)?;
             return Ok(DetachedMount::Nothing);
         }
         let attempts = IDLE_WAIT_MAX.as_millis() / IDLE_WAIT_STEP.as_millis();
         for _ in 0..attempts {
-            match mountpoint::detach(&self.mountpoint, UnmountMode::IfIdle) {
+            match self.detach_if_ours(UnmountMode::IfIdle) {
                 Ok(()) => return Ok(DetachedMount::Nothing),
                 // Sleep before retrying. A busy mount keeps the session alive, so this waits for
                 // its whole timeout.
@@ -407,7 +404,7 @@ impl FuseFrontEnd {
             mountpoint = %self.mountpoint.display(),
             "mount is still busy; detaching it lazily"
         );
-        mountpoint::detach(&self.mountpoint, UnmountMode::Lazily)?;
+        self.detach_if_ours(UnmountMode::Lazily)?;
         Ok(DetachedMount::OpenFiles)
     }
 }

@@ -2,19 +2,17 @@
 //! Adapts the kernel's mount to the mount table: records added mounts, and switches from `ro` to
 //! `rw` when one is writable. It never switches back.
 
-use std::{io, path::PathBuf, sync::Weak};
+use std::{io, sync::Weak};
 
 use larder_vfs::Vfs;
 
-use crate::{device::remount_writable, mountpoint};
+use crate::{device::remount_writable, mount_watch::MountWatch};
 
 /// A handle to a FUSE mount that does not keep it alive.
 #[derive(Debug)]
 pub struct MountUpdater {
     pub(crate) vfs: Weak<Vfs>,
-    pub(crate) mountpoint: PathBuf,
-    /// The mount's `major:minor`.
-    pub(crate) device: String,
+    pub(crate) watch: MountWatch,
 }
 
 impl MountUpdater {
@@ -28,13 +26,13 @@ impl MountUpdater {
         if !is_writable || vfs.is_mounted_writable() {
             return Ok(());
         }
-        let line = mountpoint::mounted_at(&self.mountpoint).map_err(io::Error::other)?;
-        if line.is_none_or(|line| line.device != self.device) {
+        if self.watch.loss().is_some() {
             return Err(io::Error::other("it is not the mount at its mount point"));
         }
-        remount_writable(&self.mountpoint)?;
+        let mountpoint = self.watch.mountpoint();
+        remount_writable(mountpoint)?;
         vfs.set_mounted_writable();
-        tracing::info!(mountpoint = %self.mountpoint.display(), "remounted as writable");
+        tracing::info!(mountpoint = %mountpoint.display(), "remounted as writable");
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use larder_vfs::Kernel;
 use crate::{
     channel::KernelChannel,
     device::Device,
-    mountinfo::{covering, mount_table},
+    mountinfo::{MountLine, covering, mount_table},
     mountpoint::read_ahead_file,
 };
 
@@ -24,9 +24,8 @@ const END_INTERVAL: Duration = Duration::from_millis(100);
 /// A handle to a FUSE mount that does not keep it alive.
 #[derive(Debug, Clone)]
 pub struct MountWatch {
-    pub(crate) mountpoint: PathBuf,
-    /// The mount's `major:minor`.
-    pub(crate) number: String,
+    /// The mount's line in the mount table when this process began to serve it.
+    pub(crate) line: MountLine,
     pub(crate) device: Weak<Device>,
     pub(crate) channel: Weak<KernelChannel>,
 }
@@ -36,7 +35,8 @@ pub struct MountWatch {
 pub enum MountLoss {
     /// It was unmounted, perhaps lazily, or moved.
     Unmounted,
-    /// It is still mounted, but its connection was aborted.
+    /// Its connection has ended, but it seems to be mounted still. The kernel reuses device
+    /// numbers, so the mount at its path may also be a later one with the same source.
     Aborted,
     /// It is hidden by the mount at this path.
     Covered(PathBuf),
@@ -45,21 +45,22 @@ pub enum MountLoss {
 impl MountWatch {
     /// Returns the mount point as an absolute path with symlinks resolved.
     pub fn mountpoint(&self) -> &Path {
-        &self.mountpoint
+        &self.line.point
     }
 
     /// Returns why the mount is lost, or `None` if it is not.
     pub fn loss(&self) -> Option<MountLoss> {
-        let is_connected = self.is_connected();
         // This fails only for lack of descriptors or memory, which says nothing about the mount.
         let table = mount_table().ok()?;
-        // The topmost is last, if the mount is bound onto itself.
-        let own = table.iter().rfind(|it| it.point == self.mountpoint && it.device == self.number);
-        match own.filter(|it| it.is_larder()) {
-            None => Some(MountLoss::Unmounted),
-            Some(_) if !is_connected => Some(MountLoss::Aborted),
-            Some(own) => covering(&table, own).map(|it| MountLoss::Covered(it.point.clone())),
+        let copies: Vec<_> = table.iter().filter(|it| it.resembles(&self.line)).collect();
+        if copies.is_empty() {
+            return Some(MountLoss::Unmounted);
         }
+        // A mount that is connected after the table was read had its number at that time.
+        if !self.is_connected() {
+            return Some(MountLoss::Aborted);
+        }
+        covering(&table, copies.last()?).map(|cover| MountLoss::Covered(cover.point.clone()))
     }
 
     /// Returns why the mount has no passthrough, or `None` if it has.
@@ -74,7 +75,7 @@ impl MountWatch {
 
     /// Returns the file in sysfs that holds the size of the kernel's read-ahead, in KiB.
     pub fn read_ahead_file(&self) -> PathBuf {
-        read_ahead_file(&self.number)
+        read_ahead_file(&self.line.device)
     }
 
     /// Waits until the file system is unmounted everywhere, and its last file is closed.

@@ -51,6 +51,15 @@ impl MountLine {
     pub fn is_larder(&self) -> bool {
         self.kind.strip_prefix("fuse.") == Some(SUBTYPE)
     }
+
+    /// Returns whether both lines may describe one mount. They may also describe a mount and its
+    /// successor, because the kernel reuses ids and device numbers at once.
+    pub(crate) fn resembles(&self, other: &Self) -> bool {
+        self.point == other.point
+            && self.device == other.device
+            && self.kind == other.kind
+            && self.source == other.source
+    }
 }
 
 /// Returns all mounts. Of those at the same path, the topmost comes last.

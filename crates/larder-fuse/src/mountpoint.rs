@@ -228,6 +228,11 @@ fn remove_dead(point: &Path, line: &MountLine) -> Result<()> {
     }
 }
 
+/// Returns whether the connection of the mount at `point` has ended. Accesses the mount.
+pub(crate) fn is_dead(point: &Path) -> bool {
+    probe(point) == MountProbe::Dead
+}
+
 /// The state of a mount's server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MountProbe {

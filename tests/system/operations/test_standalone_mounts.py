@@ -107,6 +107,17 @@ def test_pending_uploads_wait_for_their_own_store(host, uri, bucket, proxy, stor
     assert [it for it in stored() if "result" in it] == ["train/result"]
 
 
+def test_a_server_that_exits_late_leaves_the_next_mount_alone(host, uri, bucket):
+    """The kernel gives the device number of the first mount to the second."""
+    host.run(f"mount -t larder {uri} /mnt/data")
+    [previous] = host.servers()
+    os.kill(previous, signal.SIGSTOP)
+    host.run(f"umount -lic /mnt/data; mount -t larder s3://{bucket}/other /mnt/data")
+    os.kill(previous, signal.SIGCONT)
+    until(lambda: previous not in host.processes())
+    assert host.run("ls /mnt/data") == "d.txt\n"
+
+
 def test_the_mode_and_the_owner_of_the_mount_point_are_stored(host, uri):
     mount = f"mount -t larder -o allow_other {uri} /mnt/data"
     host.run(f"{mount}; chown 12:34 /mnt/data; chmod 750 /mnt/data; umount /mnt/data")

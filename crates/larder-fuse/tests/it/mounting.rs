@@ -16,7 +16,11 @@ use std::{
 use bytes::Bytes;
 use larder_core::{Clock, ErrorKind, Freshness};
 use larder_fuse::{FuseFrontEnd, Settings};
-use rustix::{fs::OFlags, io::Errno};
+use rustix::{
+    fs::OFlags,
+    io::Errno,
+    mount::{UnmountFlags, unmount},
+};
 
 use crate::support::{Behavior, TestMount, can_mount, filesystem, is_mounted, runtime, settings};
 
@@ -111,6 +115,36 @@ fn unmount_succeeds_after_manual_unmount() {
     }
     mounted.front_end.take().unwrap().unmount().unwrap();
     assert!(!is_mounted(mounted.directory.path()));
+}
+
+/// The kernel gives the device number of the first mount to the second.
+#[test]
+fn unmount_leaves_a_later_mount_at_the_same_path() {
+    if !can_mount() {
+        return;
+    }
+    let mut mounted = TestMount::new(Freshness::default());
+    mounted.store.put("a", "hello");
+    let point = mounted.directory.path().to_owned();
+    let first = mounted.front_end.take().unwrap();
+    assert!(Command::new("fusermount3").arg("-u").arg(&point).status().unwrap().success());
+    mounted.front_end = Some(mounted.mount_at(&point).unwrap());
+    first.unmount().unwrap();
+    assert_eq!(mounted.read("a").unwrap(), b"hello");
+}
+
+#[test]
+fn unmount_removes_a_mount_whose_connection_was_aborted() {
+    if !can_mount() || !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let mut mounted = TestMount::new(Freshness::default());
+    let point = mounted.directory.path().to_owned();
+    let open_directory = File::open(&point).unwrap();
+    assert_eq!(unmount(&point, UnmountFlags::FORCE), Err(Errno::BUSY));
+    drop(open_directory);
+    mounted.front_end.take().unwrap().unmount().unwrap();
+    assert!(!is_mounted(&point));
 }
 
 /// Not a real test: runs as the child process that `dead_mount_of_killed_process_is_removed` kills.
