@@ -14,7 +14,7 @@ use larder_vfs::Kernel;
 use crate::{
     channel::KernelChannel,
     device::Device,
-    mountinfo::{MountLine, covering, mount_table},
+    mountinfo::{MountLine, covering_all, mount_table},
     mountpoint::read_ahead_file,
 };
 
@@ -60,7 +60,7 @@ impl MountWatch {
         if !self.is_connected() {
             return Some(MountLoss::Aborted);
         }
-        covering(&table, copies.last()?).map(|cover| MountLoss::Covered(cover.point.clone()))
+        covering_all(&table, &copies).map(|cover| MountLoss::Covered(cover.point.clone()))
     }
 
     /// Returns why the mount has no passthrough, or `None` if it has.

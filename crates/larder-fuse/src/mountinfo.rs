@@ -81,8 +81,21 @@ fn topmost(table: Vec<MountLine>, point: &Path) -> Option<MountLine> {
     table.into_iter().rfind(|line| line.point == point)
 }
 
+/// Returns the latest mount that hides one of `copies`, or `None` if programs reach any of them.
+///
+/// A mount has several lines at one path if it is bound onto itself, or if it has propagated to a
+/// directory that is.
+pub(crate) fn covering_all<'a>(
+    table: &'a [MountLine],
+    copies: &[&MountLine],
+) -> Option<&'a MountLine> {
+    let covers: Option<Vec<_>> = copies.iter().map(|copy| covering(table, copy)).collect();
+    let covers = covers?;
+    table.iter().rfind(|line| covers.contains(line))
+}
+
 /// Returns the mount that hides `line`: one on top of it, or on a directory above it.
-pub(crate) fn covering<'a>(table: &'a [MountLine], line: &MountLine) -> Option<&'a MountLine> {
+fn covering<'a>(table: &'a [MountLine], line: &MountLine) -> Option<&'a MountLine> {
     let parent_of = |line: &&MountLine| table.iter().find(|it| it.id == line.parent);
     let chain = std::iter::successors(Some(line), parent_of).take(table.len());
     let chain: Vec<u64> = chain.map(|it| it.id).collect();

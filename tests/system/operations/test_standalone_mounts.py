@@ -75,6 +75,16 @@ def test_open_files_survive_a_restart_and_a_crash(host, uri):
     assert host.run("ls /mnt/data; grep -c fuse.larder /proc/self/mountinfo") == "a.txt\nold\n1\n"
 
 
+def test_a_mount_that_propagation_lists_twice_is_healthy(host, uri):
+    """The copy below the bind mount is hidden, but programs reach the original."""
+    host.run("mount --make-shared /mnt; mkdir /mnt/data/m; mount --bind /mnt/data /mnt/data")
+    assert host.run(f"mount -t larder {uri} /mnt/data/m; grep -c fuse.larder /proc/self/mountinfo") == "2\n"
+    assert "hidden" not in host.run("larder --state /mnt/data/m status")
+    host.run("mount -t tmpfs none /mnt/data/m")
+    assert "run `umount /mnt/data/m`" in host.run("larder --state /var/lib/larder-mounts/m-* status")
+    host.run("umount /mnt/data/m; larder stop /mnt/data/m; ! grep fuse.larder /proc/self/mountinfo")
+
+
 def test_a_mount_that_cannot_work_fails_with_its_reason(host, uri):
     closed = f"endpoint=http://127.0.0.1:{free_port()}"
     for arguments, reason in [
