@@ -85,7 +85,9 @@ impl MountWatch {
         }
     }
 
-    fn is_connected(&self) -> bool {
+    /// Returns whether the mount still serves programs. After an unmount, those are the ones with
+    /// open files, and the users of its bind mounts.
+    pub fn is_connected(&self) -> bool {
         self.device.upgrade().is_some_and(|device| device.is_connected())
     }
 }

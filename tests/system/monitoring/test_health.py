@@ -49,8 +49,8 @@ def node(tmp_path):
 
 
 @pytest.mark.parametrize(("command", "is_busy", "cause"), [
-    (["fusermount3", "-u"], False, "was unmounted"),
-    (["fusermount3", "-uz"], True, "was unmounted"),
+    (["fusermount3", "-u"], False, "was unmounted; run"),
+    (["fusermount3", "-uz"], True, "was unmounted, but is still in use"),
     pytest.param(["umount", "--force"], True, "was aborted", marks=AS_ROOT),
 ])
 def test_a_lost_mount_is_an_outage_until_a_restart(node, command, is_busy, cause):

@@ -51,6 +51,10 @@ pub(crate) fn served_mount(mount: &MountWatch) -> Check {
         None => {
             return Check::new(Verdict::Ok, "fuse", format!("{shown} is served by this larder"));
         }
+        Some(MountLoss::Unmounted) if mount.is_connected() => format!(
+            "{shown} was unmounted, but is still in use; run `larder restart` when it has no open \
+             files or bind mounts left, because those would fail"
+        ),
         Some(MountLoss::Unmounted) => format!("{shown} was unmounted; run `larder restart`"),
         Some(MountLoss::Aborted) => {
             format!("the FUSE connection of {shown} was aborted; run `larder restart`")
