@@ -203,6 +203,9 @@ impl FuseFrontEnd {
         if mount.line.source != builder.settings.view.source() {
             return Err(Error::unsupported(format!("it shows {}", mount.line.source)));
         }
+        if builder.settings.view.is_noexec && !mount.line.is_noexec {
+            return Err(Error::unsupported("it was mounted without noexec"));
+        }
         let is_drained = slot.counter() == DRAINED;
         if !is_drained && !offers_resend(&record.init) {
             return Err(Error::unsupported(

@@ -75,6 +75,13 @@ def test_open_files_survive_a_restart_and_a_crash(host, uri):
     assert host.run("ls /mnt/data; grep -c fuse.larder /proc/self/mountinfo") == "a.txt\nold\n1\n"
 
 
+def test_noexec_applies_to_a_mount_that_follows_a_crash(host, uri):
+    host.run(f"mount -t larder {uri} /mnt/data; cp /bin/true /mnt/data; /mnt/data/true")
+    os.kill(host.servers()[0], signal.SIGKILL)
+    host.run(f"mount -t larder -o noexec {uri} /mnt/data")
+    assert "Permission denied" in host.attempt("/mnt/data/true").stderr
+
+
 def test_a_mount_that_propagation_lists_twice_is_healthy(host, uri):
     """The copy below the bind mount is hidden, but programs reach the original."""
     host.run("mount --make-shared /mnt; mkdir /mnt/data/m; mount --bind /mnt/data /mnt/data")
