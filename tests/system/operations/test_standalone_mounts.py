@@ -4,6 +4,7 @@
 
 import os
 import signal
+import threading
 
 import pytest
 from support.harness import free_port, until
@@ -73,6 +74,15 @@ def test_open_files_survive_a_restart_and_a_crash(host, uri):
         host.run(f"mount -t larder {uri} /mnt/data")
         assert file.read() == b"train/a.txt"
     assert host.run("ls /mnt/data; grep -c fuse.larder /proc/self/mountinfo") == "a.txt\nold\n1\n"
+
+
+def test_a_mount_replaces_a_server_that_is_still_dying(host, uri):
+    """The socket of a killed server accepts connections until its last thread has exited."""
+    host.run(f"mount -t larder {uri} /mnt/data")
+    [previous] = host.servers()
+    os.kill(previous, signal.SIGSTOP)
+    threading.Timer(1, os.kill, [previous, signal.SIGKILL]).start()
+    assert host.run(f"larder mount {uri} /mnt/data; ls /mnt/data") == "a.txt\nold\n"
 
 
 def test_noexec_applies_to_a_mount_that_follows_a_crash(host, uri):

@@ -8,9 +8,10 @@ use std::{
     time::Duration,
 };
 
-use larder_control::ControlClient;
+use larder_control::{ControlClient, ServerRun};
 use larder_core::{Clock, Result};
 use larder_ufs::location::redact_credentials;
+use tokio::time::timeout;
 
 use super::{
     location,
@@ -33,6 +34,8 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(60);
 /// A longer wait is explained.
 const SILENT_WAIT_MAX: Duration = Duration::from_secs(3);
+/// A server that neither responds nor exits within this time is busy or frozen.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -108,7 +111,7 @@ fn server_command(uri: &str, point: &Path, options: &MountOptions) -> Result<Com
 async fn wait_for_predecessor(point: &Path, state: &Path) -> CliResult {
     let clock = Clock::system();
     let shown = point.display();
-    if larder_fuse::is_mounted(point) && ControlClient::connect(state).await.is_ok() {
+    if larder_fuse::is_mounted(point) && is_running(state).await {
         return Err(CliError::new(Exit::InUse, format!("{shown} is already mounted")));
     }
     let mut has_explained = false;
@@ -127,4 +130,14 @@ async fn wait_for_predecessor(point: &Path, state: &Path) -> CliResult {
         clock.sleep(INTERVAL).await;
     }
     Ok(())
+}
+
+/// Returns whether `state` has a server. Connecting does not prove that, because the socket of a
+/// killed server accepts connections until its last thread has exited.
+async fn is_running(state: &Path) -> bool {
+    let Ok(control) = ControlClient::connect(state).await else { return false };
+    match timeout(RESPONSE_WAIT_MAX, control.get::<ServerRun>("/v1/restart", &[])).await {
+        Ok(response) => response.is_ok(),
+        Err(_elapsed) => true,
+    }
 }
