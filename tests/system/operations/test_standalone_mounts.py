@@ -92,6 +92,15 @@ def test_noexec_applies_to_a_mount_that_follows_a_crash(host, uri):
     assert "Permission denied" in host.attempt("/mnt/data/true").stderr
 
 
+def test_umount_does_not_succeed_for_a_crashed_server_that_may_have_a_queue(host, uri):
+    host.run(f"mount -t larder -o write_back {uri} /mnt/data")
+    os.kill(host.servers()[0], signal.SIGKILL)
+    until(lambda: "can't connect" in host.attempt("larder --state /mnt/data status").stderr)
+    refused = host.attempt("timeout 20 umount --no-canonicalize /mnt/data")
+    assert refused.returncode == MOUNT_FAILURE and "repeat the mount command" in refused.stderr
+    host.run("umount -l /mnt/data; ! grep fuse.larder /proc/self/mountinfo")
+
+
 def test_a_mount_that_propagation_lists_twice_is_healthy(host, uri):
     """The copy below the bind mount is hidden, but programs reach the original."""
     host.run("mount --make-shared /mnt; mkdir /mnt/data/m; mount --bind /mnt/data /mnt/data")
