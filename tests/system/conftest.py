@@ -35,6 +35,12 @@ def pytest_sessionstart():
         os.sched_setaffinity(0, {cores[(4 * WORKER + number) % len(cores)] for number in range(4)})
 
 
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    """Moves the longest tests to the front, so that none of them runs alone at the end."""
+    items.sort(key=lambda item: item.get_closest_marker("starts_early") is None)
+
+
 class Gateway(Origin):
     """versitygw: objects are files, and it judges all conditions and checksums."""
 

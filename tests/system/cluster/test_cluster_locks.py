@@ -74,6 +74,7 @@ def test_a_counter_under_a_lock_loses_no_update(lakes, spawn, kind):
     assert sorted(values) == list(range(1, 33))
 
 
+@pytest.mark.starts_early
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("kind", rounds(["sqlite"], ["sqlite", "flock", "filelock"]))
 def test_no_commit_is_lost_when_programs_servers_and_machines_are_killed(nodes, lakes, spawn, kind):
@@ -218,6 +219,7 @@ def take_over(nodes, lakes):
         nodes[0].process.send_signal(signal.SIGCONT)
 
 
+@pytest.mark.starts_early
 def test_a_program_whose_lock_has_lapsed_replaces_nothing(nodes, lakes, spawn, stored):
     holder = hold(spawn, lakes[0], "cp /etc/passwd result; echo $?; rm result; echo $?; flock -u 9; echo $?")
     take_over(nodes, lakes)

@@ -137,6 +137,7 @@ def log_around(event, nodes):
     return "".join(f"\n    {line}" for line in nodes[event.node].log.read_text().splitlines() if first <= line < last)
 
 
+@pytest.mark.starts_early
 @pytest.mark.parametrize("seed", range(HISTORIES))
 def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     nodes = site[2]
