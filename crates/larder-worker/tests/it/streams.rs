@@ -23,7 +23,10 @@ const MIB: u64 = 1 << 20;
 const CHUNK: Duration = Duration::from_millis(2);
 
 fn new_fixture(each: Duration, all: Duration) -> (WorkerFixture, Arc<SimulatedLink>) {
-    new_fixture_with(FixtureOptions::default(), Duration::ZERO, (each, all))
+    // A load is not split while the queue to the disk is half full. The link's time is simulated
+    // and the disk's is not, so the queue must have room for all that a test reads.
+    let options = FixtureOptions { fill_queue: 1 << 30, ..FixtureOptions::default() };
+    new_fixture_with(options, Duration::ZERO, (each, all))
 }
 
 fn new_fixture_with(
