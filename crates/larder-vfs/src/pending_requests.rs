@@ -157,10 +157,14 @@ impl PendingRequests {
     ) -> Result<T> {
         let _resent = ResentRequest { requests: self, id };
         let counter = self.count_resend(id);
-        if counter % RESEND / CRASH >= CRASHES_MAX || counter / RESEND > RESENDS_MAX {
+        let crashes = counter % RESEND / CRASH;
+        if crashes >= CRASHES_MAX || counter / RESEND > RESENDS_MAX {
             return Err(Error::internal(
                 "gave up on a request because Larder ended repeatedly while serving it",
             ));
+        }
+        if crashes > 0 {
+            tracing::info!("retrying a request that was executing when Larder ended");
         }
         let set_counter = |value| {
             if let Some(request) = self.pending.lock().get(&id.number()) {

@@ -41,6 +41,20 @@ def crash_and_adopt(larder):
     assert adoptions(larder) == before + 1, larder.log.read_text()[-4000:]
 
 
+def suspects_a_request(larder):
+    """Whether the running server has received a request that its predecessor was executing."""
+    return "was executing when Larder ended" in larder.log.read_text().rpartition("took over from the keeper")[2]
+
+
+def finish_rounds(names, directory):
+    """Waits until each of these programs has finished the round that it is in."""
+    markers = [directory / f"{name}.progress" for name in names]
+    for marker in markers:
+        marker.unlink(missing_ok=True)
+    for marker in markers:
+        until(marker.exists)
+
+
 def staged(larder):
     return [path for path in (larder.state / "staging").rglob("*") if path.is_file()]
 
@@ -115,11 +129,13 @@ def test_programs_do_not_notice_kills(store, origin, bucket, proxy, stored, tmp_
         kills, passed = rounds(20, 200), 0
         for kill in range(kills):
             # A call survives 32 restarts, and a rename can take longer than these processes live.
-            for name in ("tar", "renames", "writer") if kill % 30 == 29 else ():
-                (progress := tmp_path / f"{name}.progress").unlink(missing_ok=True)
-                until(progress.exists)
+            if kill % 30 == 29:
+                finish_rounds(programs, tmp_path)
             time.sleep(random.uniform(0, 0.5))
             passed += mounted.metric("larder_face_requests_total", operation="passthrough")
+            # A call that is executing at two kills in a row is taken for their cause, and fails.
+            if suspects_a_request(mounted):
+                finish_rounds(programs, tmp_path)
             crash_and_adopt(mounted)
             assert not [name for name, it in programs.items() if it.poll() is not None]
         proxy.delay(delay_ms=0)
