@@ -157,4 +157,7 @@ globals()[sys.argv[1]]()
 for thread in threading.enumerate():
     if thread.name == "larder-prefetch":
         thread.join()
+# Gloo's threads may abort a process that exits while its group exists.
+if torch.distributed.is_initialized():
+    torch.distributed.destroy_process_group()
 (OUT / f"rank-{os.environ['LOCAL_RANK']}.json").write_text(json.dumps({"seen": SEEN, "announced": ANNOUNCED}))

@@ -130,7 +130,8 @@ def test_the_snippets_of_the_guide(cloud, python, tmp_path):
     snippets = re.findall(r"```python\n(.*?)```", (ROOT / "docs/training.md").read_text(), re.DOTALL)
     # No environment has both Polars and torch.
     middle = next(at for at, it in enumerate(snippets) if "import datasets" in it)
-    (tmp_path / "tables.py").write_text("".join(snippets[:middle]))
+    # Arrow's threads can abort an interpreter that is shutting down: apache/arrow#34314.
+    (tmp_path / "tables.py").write_text("".join(snippets[:middle]) + "import os; os._exit(0)\n")
     (tmp_path / "models.py").write_text("".join(snippets[middle:]))
     python(tmp_path / "tables.py", interpreter=sys.executable)
     python(tmp_path / "models.py")
