@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A FUSE mount whose store can be made to refuse uploads."""
 
+import contextlib
 import errno
 import pathlib
 
@@ -34,6 +35,11 @@ def error_of(call, *arguments):
 def settled(larder):
     """Waits until no upload is pending, and returns the files that were kept aside."""
     until(lambda: waiting(larder)["files"]["count"] == 0)
-    entries = waiting(larder)["kept"]["oldest"]
-    # A power cut can tear the record that has a file's path.
-    return {it.get("path", it["place"]).removeprefix("/lake/"): pathlib.Path(it["place"]).read_bytes() for it in entries}
+    kept = {}
+    for entry in waiting(larder)["kept"]["oldest"]:
+        # A power cut can tear the record that has a file's path.
+        name = entry.get("path", entry["place"]).removeprefix("/lake/")
+        # Recovery removes a kept file as soon as it finds the same data in the store.
+        with contextlib.suppress(FileNotFoundError):
+            kept[name] = pathlib.Path(entry["place"]).read_bytes()
+    return kept
