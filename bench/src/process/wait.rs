@@ -1,13 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Polls for conditions in other processes, always with a timeout.
 
-use std::{net::SocketAddr, net::TcpListener, thread, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{SocketAddr, TcpListener},
+    sync::{Mutex, PoisonError},
+    thread,
+    time::Duration,
+};
 
 use anyhow::{Result, bail};
 use larder_core::Clock;
 
 /// The polling interval.
 const POLL: Duration = Duration::from_millis(10);
+const PORT_ATTEMPTS_MAX: usize = 1_000;
 
 /// Polls `probe` until it returns `Some`. An error from `probe` is returned immediately.
 pub fn wait_for<T>(
@@ -39,7 +46,27 @@ pub fn idle(time: Duration) {
     thread::sleep(time);
 }
 
-/// Returns a loopback address with a currently free port.
+/// Returns a loopback address with a currently free port, and never the same one twice. The kernel
+/// may offer a port again before the server that it was meant for has started.
 pub fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
+    static RETURNED: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
+    let mut returned = RETURNED.lock().unwrap_or_else(PoisonError::into_inner);
+    for _ in 0..PORT_ATTEMPTS_MAX {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        if returned.insert(address) {
+            return Ok(address);
+        }
+    }
+    bail!("found no unused port in {PORT_ATTEMPTS_MAX} attempts; run fewer benchmarks at a time")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_address_is_returned_twice() {
+        let addresses = BTreeSet::from_iter((0..1_000).map(|_| free_address().unwrap()));
+        assert_eq!(addresses.len(), 1_000);
+    }
 }
