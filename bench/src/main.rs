@@ -3,7 +3,7 @@
 //!
 //! Exits with 0 if every bound is met, 1 if one is missed, and 2 if a benchmark could not run.
 
-use std::{env, net::SocketAddr, path::PathBuf, process::ExitCode};
+use std::{env, net::SocketAddr, num::NonZeroUsize, path::PathBuf, process::ExitCode};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
@@ -48,6 +48,9 @@ struct Arguments {
     /// Run more and longer rounds, for results that will be published.
     #[arg(long, global = true)]
     full: bool,
+    /// The number of rounds. The default is 3, or 9 with --full. Some benchmarks ignore it.
+    #[arg(long, global = true)]
+    rounds: Option<NonZeroUsize>,
     /// A real S3 server for `miss`, as HOST:PORT, with credentials from AWS_ACCESS_KEY_ID and
     /// AWS_SECRET_ACCESS_KEY. By default a second Larder serves a directory.
     #[arg(long, global = true)]
@@ -296,6 +299,7 @@ fn plan(arguments: &Arguments) -> Result<Plan> {
     });
     Ok(Plan {
         effort: if arguments.full { Effort::Full } else { Effort::Quick },
+        rounds: arguments.rounds.map(NonZeroUsize::get),
         larder: arguments.larder.clone(),
         baseline: arguments.baseline.clone(),
         scratch: arguments.scratch.clone().unwrap_or_else(env::temp_dir),

@@ -33,6 +33,8 @@ pub struct RealOrigin {
 pub struct Plan {
     /// The length of the run.
     pub effort: Effort,
+    /// The number of rounds, if it is not that of the effort.
+    pub rounds: Option<usize>,
     /// Path of the `larder` binary to measure.
     pub larder: PathBuf,
     /// Paths of the binaries that it is compared with.
@@ -51,10 +53,10 @@ impl Plan {
     /// Returns the number of rounds. Each round measures both sides.
     #[must_use]
     pub fn rounds(&self) -> usize {
-        match self.effort {
+        self.rounds.unwrap_or(match self.effort {
             Effort::Quick => 3,
             Effort::Full => 9,
-        }
+        })
     }
 
     /// Returns the duration of a timed load.
