@@ -12,7 +12,7 @@ use larder_core::Random;
 
 use super::{
     data::FileSet,
-    plan::Plan,
+    plan::{PAST_FRESHNESS, Plan},
     python::CLIENTS,
     remote_store::{BUCKET, CacheOptions, DISTANT, LOOPBACK, MOUNT, RemoteStore},
 };
@@ -29,8 +29,6 @@ use crate::{
 };
 
 const CACHE: &str = "1GiB";
-/// A little longer than the default freshness.
-const PAST_FRESHNESS: Duration = Duration::from_secs(62);
 const CONNECTIONS: usize = 4;
 /// What a listing costs at Amazon's prices, in GETs.
 const LISTING_PRICE: f64 = 12.5;

@@ -10,6 +10,9 @@ use anyhow::Result;
 
 use crate::process::larder::Store;
 
+/// A little longer than the default freshness of a mount.
+pub(super) const PAST_FRESHNESS: Duration = Duration::from_secs(62);
+
 /// The length of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effort {

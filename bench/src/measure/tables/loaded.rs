@@ -1,13 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Measures the first query after `larder load --table`, once the mount's freshness has expired.
+//! Measures the first query after `larder load --table`, once the default freshness has expired.
+//! The mount sets no `freshness`, because Larder would then revalidate each file of the table.
 //!
-//! Each round has new nodes, so that no earlier query can make up for what the load left out.
+//! Each round has new nodes, so that no earlier query has cached a file that the load missed. The
+//! loads of all rounds run first, so that the benchmark waits for the expiry only once.
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use larder_core::Clock;
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
+use tempfile::TempDir;
 
 use super::{
     NODES, Site, row,
@@ -15,14 +17,14 @@ use super::{
 };
 use crate::{
     load::signing::Signer,
-    measure::plan::alternate,
-    process::{larder::Larder, wait::wait_for},
+    measure::plan::{PAST_FRESHNESS, alternate},
+    process::{
+        larder::Larder,
+        wait::{idle, wait_for},
+    },
     report::row::{Bound, Row},
 };
 
-const CONFIG: &str = "freshness = \"1s\"";
-/// The time from the load to the query, which exceeds the freshness.
-const AGE: Duration = Duration::from_millis(1200);
 const MAX_REQUESTS: f64 = 5.0;
 /// A quarter of the table's bytes. They are adjacent, because a load includes small gaps.
 const COLUMNS: [&str; 2] = ["id", "a"];
@@ -52,19 +54,45 @@ struct Round {
     query: Query,
 }
 
+/// New nodes, of which the first has loaded the table.
+struct Loaded {
+    nodes: Vec<Larder>,
+    /// The columns that were loaded; empty for all.
+    columns: &'static [&'static str],
+    load: StoreTraffic,
+    _home: TempDir,
+}
+
+/// How many nodes a case has.
+#[derive(Clone, Copy)]
+enum Deployment {
+    SingleNode,
+    Cluster,
+}
+
+/// The nodes for each case of one round.
+struct Cases {
+    whole: Loaded,
+    columns: Loaded,
+    cluster: Loaded,
+}
+
 pub(super) fn measure(site: &Site<'_>, table: &Table) -> Result<Vec<Row>> {
     let name = &table.name;
+    let prepared = (0..site.plan.rounds()).map(|_| Cases::load(site, table));
+    let prepared = prepared.collect::<Result<Vec<_>>>()?;
+    idle(PAST_FRESHNESS);
     let mut whole = Vec::new();
     let mut direct = Vec::new();
     let mut columns = Vec::new();
     let mut cluster = Vec::new();
-    for round in 0..site.plan.rounds() {
+    for (round, cases) in prepared.into_iter().enumerate() {
         let reference = || query(site, table, &[], &site.distant());
-        let (larder, reference) = alternate(round, || on_one_node(site, table, &[]), reference)?;
+        let (larder, reference) = alternate(round, || cases.whole.query(site, table), reference)?;
         whole.push(larder);
         direct.push(reference);
-        columns.push(on_one_node(site, table, &COLUMNS)?);
-        cluster.push(on_another_node(site, table)?);
+        columns.push(cases.columns.query(site, table)?);
+        cluster.push(cases.cluster.query(site, table)?);
     }
     let seconds = |case: &str, rounds: &[Round]| Row {
         larder: rounds.iter().map(|it| it.query.result.seconds).collect(),
@@ -114,31 +142,43 @@ fn traffic_rows(case: &str, rounds: &[Round], direct: &Query) -> Result<[Row; 2]
     ])
 }
 
-fn on_one_node(site: &Site<'_>, table: &Table, columns: &[&str]) -> Result<Round> {
-    let home = site.plan.scratch_folder()?;
-    let larder = site.start_node(home.path(), CONFIG)?;
-    let load = load(site, table, columns, &larder)?;
-    Ok(Round { load, query: query(site, table, columns, &larder.s3)? })
+impl Cases {
+    fn load(site: &Site<'_>, table: &Table) -> Result<Self> {
+        Ok(Self {
+            whole: Loaded::start(site, table, Deployment::SingleNode, &[])?,
+            columns: Loaded::start(site, table, Deployment::SingleNode, &COLUMNS)?,
+            cluster: Loaded::start(site, table, Deployment::Cluster, &[])?,
+        })
+    }
 }
 
-fn on_another_node(site: &Site<'_>, table: &Table) -> Result<Round> {
-    let home = site.plan.scratch_folder()?;
-    let nodes = site.start_cluster(home.path(), CONFIG, None)?;
-    let load = load(site, table, &[], &nodes[0])?;
-    Ok(Round { load, query: query(site, table, &[], &nodes[1].s3)? })
-}
+impl Loaded {
+    /// Starts one node or a cluster, with default settings.
+    fn start(
+        site: &Site<'_>,
+        table: &Table,
+        deployment: Deployment,
+        columns: &'static [&'static str],
+    ) -> Result<Self> {
+        let home = site.plan.scratch_folder()?;
+        let nodes = match deployment {
+            Deployment::SingleNode => vec![site.start_node(home.path(), "")?],
+            Deployment::Cluster => site.start_cluster(home.path(), "", None)?,
+        };
+        let list = columns.join(",");
+        let options: &[&str] =
+            if columns.is_empty() { &["--table"] } else { &["--table", "--columns", &list] };
+        site.proxy.reset()?;
+        nodes[0].load_with(&table.path, options)?;
+        Ok(Self { nodes, columns, load: traffic(site)?, _home: home })
+    }
 
-/// Loads the table, and waits until the freshness has expired.
-fn load(site: &Site<'_>, table: &Table, columns: &[&str], larder: &Larder) -> Result<StoreTraffic> {
-    let list = columns.join(",");
-    let options: &[&str] =
-        if columns.is_empty() { &["--table"] } else { &["--table", "--columns", &list] };
-    site.proxy.reset()?;
-    larder.load_with(&table.path, options)?;
-    let clock = Clock::system();
-    let expiry = clock.elapsed() + AGE;
-    wait_for("the freshness to expire", TIMEOUT, || Ok((clock.elapsed() > expiry).then_some(())))?;
-    traffic(site)
+    /// Runs the query through the last node, and then stops the nodes.
+    fn query(self, site: &Site<'_>, table: &Table) -> Result<Round> {
+        let node = self.nodes.last().context("no node was started")?;
+        let query = query(site, table, self.columns, &node.s3)?;
+        Ok(Round { load: self.load, query })
+    }
 }
 
 fn query(site: &Site<'_>, table: &Table, columns: &[&str], s3: &Signer) -> Result<Query> {
