@@ -103,6 +103,14 @@ def test_markers_are_directories_and_nothing_is_removed_behind_a_link(one, old, 
     assert (here / "full" / "a").exists() and not (here / "link").is_symlink()
 
 
+def test_markers_are_compared_without_reading_them(one, old, tmp_path):
+    """A local directory is a marker only while it is empty. A copy may fill it at any time, and a read would then fail."""
+    old.put("d/empty/", b"")
+    (tmp_path / "here/empty").mkdir(parents=True)
+    one.cli("verify", "/old/d", f"file://{tmp_path}/here")
+    assert f"/{old.bucket}/d/empty/" not in old.asked("HEAD") + old.asked("GET")
+
+
 def test_a_job_waits_for_its_window(one, old, new):
     old.fill(1)
     at = lambda hours: time.strftime("%H:%M", time.localtime(time.time() + hours * 3600))

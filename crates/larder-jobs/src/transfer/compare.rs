@@ -31,7 +31,9 @@ pub(crate) async fn compare(
     copy: Option<&Entry>,
 ) -> Result<()> {
     let copy = compare_size_and_type(task, file, to, copy).await?;
-    if checksums::have_same_etag(&file.status, &copy.status) {
+    // A directory marker has no content to compare. Reading it could also fail, because a local
+    // directory has a marker only while it is empty.
+    if file.is_marker() || checksums::have_same_etag(&file.status, &copy.status) {
         return Ok(());
     }
     if file.status.length > DIRECT_READ_MAX {
