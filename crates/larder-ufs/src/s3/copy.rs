@@ -165,6 +165,7 @@ impl S3Store {
             true => readable(from.store.tagging(from.key).await)?,
             false => None,
         };
+        let update = (from.key == to).then(|| self.in_place_updates.begin(to));
         let whole = |from| self.copy_single(from, &target, &copy, are_new);
         let mut copied = whole(from).await;
         if from.is_spurious_failure(&copied).await? {
@@ -176,6 +177,7 @@ impl S3Store {
         if let (Ok(_), Some((_, document))) = (&copied, tagging) {
             Box::pin(self.restore_tags(to, &document)).await?;
         }
+        drop(update);
         let version = match copied {
             Ok(Some((version, modified))) if version == source.version => {
                 let attributes = Some(attributes_after_write(copy.clone()));

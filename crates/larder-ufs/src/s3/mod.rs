@@ -22,6 +22,7 @@
 //!   preconditions for S3 clients
 //! - `attributes`: encryption, Object Lock, tags and ACLs
 //! - `order`: corrects listings that are sorted by directory; `marker`: ETags of directory markers
+//! - `in_place`: detects listings that have missed an object during its update
 //! - `sqs`: the queue to which a bucket sends its change notifications
 //! - `validation`: rejects requests that the store would apply to a different object
 //! - `error_response`: converts error responses to Larder errors; `xml`: shared XML documents
@@ -39,6 +40,7 @@ mod endpoint;
 mod error_response;
 mod forward;
 mod head;
+mod in_place;
 mod list;
 mod marker;
 mod open_upload;

@@ -22,6 +22,7 @@ use super::{
     attributes::AttributeMemory,
     client::BucketClient,
     endpoint::{BucketEndpoint, S3Root},
+    in_place::InPlaceUpdates,
     preconditions::ProbeAttempts,
     transcoding::GzipHints,
 };
@@ -55,6 +56,7 @@ pub(crate) struct S3Store {
     pub(super) attribute_memory: AttributeMemory,
     pub(super) probe_attempts: ProbeAttempts,
     pub(crate) locks: KeyLocks,
+    pub(super) in_place_updates: InPlaceUpdates,
     /// Whether the store is known to support upload checksums.
     pub(super) supports_checksums: AtomicBool,
     /// The journal of multipart uploads that Larder itself started.
@@ -98,6 +100,7 @@ impl S3Store {
             attribute_memory: AttributeMemory::default(),
             probe_attempts: ProbeAttempts::default(),
             locks: KeyLocks::default(),
+            in_place_updates: InPlaceUpdates::default(),
             // Assume that AWS supports checksums. For a custom endpoint, support must be detected
             // first.
             supports_checksums: AtomicBool::new(settings.endpoint.is_none()),
