@@ -177,6 +177,13 @@ def test_a_move_keeps_what_minio_hides(places, command):
     assert tree(places.here) == {"a/b/c": "precious"} and tree(places.disk) == {"c": "precious"}
 
 
+def test_a_sync_keeps_the_copy_of_a_file_that_minio_hides(places):
+    places.put({"d/a/b": "precious", "d/a": "hides all below", "d/new/b": "2"})
+    plant(places.here, {"a/b": "precious", "b": "extra"})
+    assert "did not list" in places.run(f"sync {ALL} --include b /lake/d @", code=1)
+    assert tree(places.here) == {"a/b": "precious", "new/b": "2"}
+
+
 @pytest.mark.parametrize("marker", [{}, {"d/a/": ""}])
 def test_a_copy_hides_nothing_that_minio_listed(places, marker):
     places.put({"d/a/b": "visible", **marker})

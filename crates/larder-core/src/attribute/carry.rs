@@ -96,11 +96,15 @@ impl StoreProfile {
         Self { family: StoreFamily::Directory, endpoint: None, bucket: String::new() }
     }
 
+    /// Returns whether the store has the API of S3, but is not Amazon's.
+    pub fn is_s3_compatible(&self) -> bool {
+        self.family == StoreFamily::S3
+            && self.endpoint.as_ref().is_some_and(|endpoint| !endpoint.contains(".amazonaws.com"))
+    }
+
     fn always_encrypts(&self) -> bool {
         match self.family {
-            StoreFamily::S3 => {
-                self.endpoint.as_ref().is_none_or(|it| it.contains(".amazonaws.com"))
-            }
+            StoreFamily::S3 => !self.is_s3_compatible(),
             StoreFamily::Google | StoreFamily::Azure => true,
             StoreFamily::Directory | StoreFamily::Plain => false,
         }

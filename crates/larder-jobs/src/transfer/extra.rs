@@ -2,7 +2,7 @@
 //! Files that only the destination has, which `sync --delete` removes. A job may run days after it
 //! was started, and must not remove files written since.
 
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorKind, Result, StoreKind};
 use larder_protocol::wire::job::{JobCounters, JobError};
 
 use crate::{
@@ -61,6 +61,7 @@ impl Copier {
         let length = extra.status.length;
         let mut counters =
             JobCounters { removed_files: 1, removed_bytes: length, ..count_processed(length) };
+        self.confirm_absence(extra, &mut counters).await?;
         if self.task.options.is_dry_run {
             // Count two requests, because the file is stat-ed again before it is removed.
             to.charge(&RequestEstimate::cheap(2), &mut counters);
@@ -71,5 +72,30 @@ impl Copier {
         to.remove_unchanged(extra).await?;
         self.task.remove_emptied(to, &extra.key, self.kept_directories()).await;
         Ok(counters)
+    }
+
+    /// Looks up an extra file in the source, if the source's listings may omit files. MinIO omits
+    /// `a/b` if `a` exists, and any object while its metadata is being updated.
+    ///
+    /// Fails with `Stale` if the source has the file.
+    async fn confirm_absence(&self, extra: &Entry, counters: &mut JobCounters) -> Result<()> {
+        let from = &self.task.from;
+        if from.kind() != StoreKind::Objects || !from.store_profile()?.is_s3_compatible() {
+            return Ok(());
+        }
+        if self.task.options.is_dry_run {
+            from.charge(&RequestEstimate::cheap(1), counters);
+        }
+        match from.stat(&extra.key).await {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => Err(Error::stale(format!(
+                "{} exists, but its store did not list it; leaving its copy until the next run",
+                from.name(&extra.key)
+            ))),
+            // The source can't have a key that it rejects. If the right to list is limited to a
+            // prefix, the lookup of a missing key is denied.
+            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 }
