@@ -56,7 +56,12 @@ impl Filesystem for FuseServer {
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let (vfs, request) = self.begin(req);
-        let work = async move { vfs.stat(request, ino.0, fh.is_some()).await };
+        let work = async move {
+            match fh {
+                Some(handle) => vfs.stat_for_read(request, ino.0, handle.0).await,
+                None => vfs.stat(request, ino.0, false).await,
+            }
+        };
         let call = FuseOperation("getattr").by(request);
         self.executor.run(call, METADATA_TIMEOUT, work, reply_stat(reply));
     }

@@ -184,6 +184,18 @@ impl Vfs {
         }
     }
 
+    /// Returns the attributes that the kernel asks for before it reads through `handle`.
+    pub async fn stat_for_read(
+        self: &Arc<Self>,
+        request: Request,
+        number: u64,
+        handle: u64,
+    ) -> Result<Stat> {
+        let stat = self.stat(request, number, true).await?;
+        self.versions.refresh_inherited(number, handle).await;
+        Ok(stat)
+    }
+
     async fn known_stat(&self, request: Request, number: u64, is_open: bool) -> Result<Stat> {
         let (inode, link) = self.names.inodes.get_with_link(number).ok_or_else(forgotten)?;
         // These errors make the kernel repeat a lookup that it has cached.

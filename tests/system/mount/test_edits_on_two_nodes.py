@@ -4,6 +4,7 @@
 import errno
 import os
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -79,6 +80,33 @@ def test_tail_prints_each_line_once_also_across_a_restart(nodes, paths, tmp_path
         finally:
             [it.kill() for it in tails]
     assert list(contents(tmp_path, "-?")) == [paths[0].read_bytes()] * 2
+
+
+@pytest.mark.parametrize(("mode", "takes_lock", "change", "expected"), [
+    ("rb", True, "ab", b"one two"),
+    ("r+b", True, "ab", b"one two"),
+    ("rb", False, "ab", b"one two"),
+    ("rb", False, "r+b", b" two"),
+])
+def test_a_read_that_waits_for_a_restart_sees_an_earlier_change(nodes, paths, mode, takes_lock, change, expected):
+    program = f"""if True:
+        import fcntl, os, sys
+        file = open(sys.argv[1], "{mode}", 0)
+        file.read(), input("\\n")
+        if {takes_lock}:
+            fcntl.lockf(file, fcntl.LOCK_SH, 100)
+        input("\\n"), os.write(1, os.pread(file.fileno(), 100, 0))"""
+    paths[0].write_bytes(b"one")
+    command = [sys.executable, "-c", program, paths[1]]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as reader:
+        reader.stdout.readline()
+        write(paths[0], change, b" two")
+        reader.stdin.write(b"\n"), reader.stdout.readline()
+        nodes[1].crash()
+        reader.stdin.write(b"\n")
+        time.sleep(0.2)  # in which the read reaches the kernel
+        nodes[1].start()
+        assert reader.stdout.read() == expected
 
 
 def test_following_a_log_fetches_only_its_end(nodes, paths):

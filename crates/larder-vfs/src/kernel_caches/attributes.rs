@@ -187,7 +187,18 @@ impl KernelCaches {
         for (number, inode) in self.names.inodes.find(may_follow) {
             self.index_name(number, &inode);
             self.name_index.lock().followed.insert(number, 0);
+            self.name_index.lock().inherited.insert(number);
             self.kernel.expire_attributes(number);
         }
+    }
+
+    /// Returns whether a read of an inode may have waited for this process to adopt the mount.
+    pub(crate) fn is_inherited(&self, number: u64) -> bool {
+        self.name_index.lock().inherited.contains(&number)
+    }
+
+    /// Records that the kernel has the current length and pages of an inherited inode.
+    pub(crate) fn forget_inherited(&self, number: u64) {
+        self.name_index.lock().inherited.remove(&number);
     }
 }

@@ -6,7 +6,7 @@
 //! cached again until the kernel is known to be up to date.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     hash::{BuildHasher, RandomState},
     time::Duration,
 };
@@ -26,6 +26,8 @@ pub(crate) struct NameIndex {
     expired: HashMap<u64, Expiry>,
     /// How often each inode has followed since a lock dropped its pages.
     pub(super) followed: HashMap<u64, u64>,
+    /// The inodes that a previous process gave to the kernel, until their first read.
+    pub(super) inherited: HashSet<u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -51,6 +53,7 @@ impl NameIndex {
         }
         self.expired.remove(&inode);
         self.followed.remove(&inode);
+        self.inherited.remove(&inode);
     }
 
     /// Returns the inodes of `path`. The root of a mount stands for all names.

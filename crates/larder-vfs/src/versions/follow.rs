@@ -270,16 +270,45 @@ impl Versions {
         _ = unblock(move || {
             this.caches.kernel.drop_pages(number);
             // Page faults and sendfile(2) don't ask for the length. With a range lock, another
-            // holder may be writing that byte.
-            if is_whole(&lock)
-                && let Some((offset, byte)) = this.handles.last_byte(number, lock.handle)
-            {
-                this.caches.kernel.store_byte(number, offset, byte);
-                this.caches.kernel.drop_pages(number);
+            // holder may be writing the last byte.
+            if is_whole(&lock) {
+                this.raise_kernel_length(number, lock.handle);
             }
         })
         .await;
         self.caches.forget_moves(number, before);
+    }
+
+    /// Updates the kernel's length and pages for the first read of an inherited inode, if the inode
+    /// has followed a change.
+    ///
+    /// Adoption expires all attributes. The kernel therefore discards the reply to a read that
+    /// asked for them during the restart, and would use the old length and pages.
+    pub(crate) async fn refresh_inherited(self: &Arc<Self>, number: u64, handle: u64) {
+        if !self.caches.is_inherited(number) {
+            return;
+        }
+        if self.names.inodes.state(number).is_copied {
+            let _turn = self.takeover[number as usize % self.takeover.len()].lock().await;
+            let this = Arc::clone(self);
+            _ = unblock(move || {
+                // Dropping the pages also discards a good reply, so the length must be known.
+                if this.handles.last_byte(number, handle).is_some() {
+                    this.caches.kernel.drop_pages(number);
+                    this.raise_kernel_length(number, handle);
+                }
+            })
+            .await;
+        }
+        self.caches.forget_inherited(number);
+    }
+
+    /// Raises the kernel's length of an inode to that of its file. Drop its pages first. Blocks.
+    fn raise_kernel_length(&self, number: u64, handle: u64) {
+        if let Some((offset, byte)) = self.handles.last_byte(number, handle) {
+            self.caches.kernel.store_byte(number, offset, byte);
+            self.caches.kernel.drop_pages(number);
+        }
     }
 }
 
