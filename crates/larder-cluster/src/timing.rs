@@ -73,9 +73,9 @@ fn classify(operation: &PeerOperation) -> (RequestClass, &'static str) {
             (RequestClass::Other, "announce")
         }
         PeerOperation::Declare(_) | PeerOperation::Interest(_) => (RequestClass::Other, "interest"),
-        PeerOperation::LockMove(_) | PeerOperation::UnlockMove(_) => {
-            (RequestClass::Other, "lock_move")
-        }
+        PeerOperation::LockMove(_)
+        | PeerOperation::UnlockMove(_)
+        | PeerOperation::ListMoves { .. } => (RequestClass::Other, "lock_move"),
         PeerOperation::Free(_) => (RequestClass::Other, "free"),
         PeerOperation::CachedBytes { .. } => (RequestClass::Other, "cached_bytes"),
     }

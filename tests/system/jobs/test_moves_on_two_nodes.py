@@ -97,6 +97,22 @@ def test_changes_below_a_directory_wait_for_its_rename_on_every_node(lake, relay
         assert (lake.stored(f"{old}/"), lake.stored(f"{new}/")) == ((saved, moved) if "s3" in name else ({}, moved | saved))
 
 
+def test_a_node_that_restarts_during_a_rename_lets_no_write_pass_it(lake, relay, nodes, pool):
+    one, two = nodes
+    lake.put("run/f", b"first")
+    gate = Gate(relay, removal_of("run/f"))
+    rename = pool.submit(os.rename, one.fuse / "lake/run", one.fuse / "lake/done")
+    assert gate.is_reached.wait(WAIT_S)
+    two.crash()
+    # The request waits in the keeper's socket, so it is the first that the next process gets.
+    save = pool.submit(two.s3.put_object, Bucket="lake", Key="run/f", Body=b"saved")
+    two.start()
+    wait([save], timeout=1)
+    gate.is_open.set()
+    rename.result(WAIT_S), save.result(WAIT_S)
+    assert lake.stored() == {"run/f": b"saved", "done/f": b"first"}
+
+
 @pytest.mark.parametrize("route", ["mount", "job"])
 @pytest.mark.parametrize("writer", [0, 1])
 def test_a_write_does_not_come_between_the_check_and_the_removal_of_a_move(lake, relay, nodes, pool, route, writer):

@@ -165,6 +165,12 @@ pub enum PeerOperation {
     LockMove(MoveLock),
     /// Release the lock of a move. Earlier releases reject this.
     UnlockMove(MoveLock),
+    /// Return the barriers of the peer's own moves, because `node` has just started. Earlier
+    /// releases reject this.
+    ListMoves {
+        /// The requester.
+        node: WorkerId,
+    },
     /// Return how many bytes of a file version are cached.
     #[serde(rename = "held")]
     CachedBytes {
@@ -216,6 +222,8 @@ pub enum PeerResponse {
     Interest(InterestReply),
     /// The state of a move's lock.
     Lock(LockReply),
+    /// The barriers of the peer's moves.
+    Moves(Vec<MoveLock>),
     /// A cached listing has returned a different version from the one that is about to be read.
     Conflict,
     /// An acknowledgement without data.

@@ -23,8 +23,6 @@ use larder_protocol::{
 use super::state::{Interests, Members, Phase, RESOLUTION};
 
 const TICK: Duration = Duration::from_millis(50);
-/// How long a process that has just started waits for the members to answer.
-const DISCOVERY_MAX: Duration = Duration::from_millis(500);
 /// How often the size of a small cluster is looked at.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the members must have been the same: this time, plus a tick for each member. A round of
@@ -74,9 +72,7 @@ impl Interests {
             let mut state = self.lock();
             (state.phase, state.floor) = (Phase::Changing, self.started + RESOLUTION);
         }
-        while !peers.absent().is_empty() && self.clock.since_boot() < self.started + DISCOVERY_MAX {
-            self.clock.sleep(TICK).await;
-        }
+        self.router.wait_for_members(self.started).await;
         let mut declarer = Declarer {
             interests: &self,
             peers,

@@ -24,6 +24,10 @@ use crate::{mount::Mount, resources::Resources};
 const OWNER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Timeout for a request that a peer answers without its store.
 pub(crate) const TELL_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a process that has just started waits for the members to answer, and how often it
+/// checks whether they have.
+const DISCOVERY_MAX: Duration = Duration::from_millis(500);
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(50);
 /// The wall clock is read in milliseconds.
 const CLOCK_JITTER_MAX: Duration = Duration::from_millis(3);
 
@@ -153,6 +157,15 @@ impl PeerRouter {
             .timeout(TELL_WAIT_MAX, self.batcher.tell((peers, node), request))
             .await
             .ok_or_else(late)?
+    }
+
+    /// Waits briefly until every member has answered this process. The wait counts from `began`, a
+    /// time since boot.
+    pub(crate) async fn wait_for_members(&self, began: Duration) {
+        let Some(peers) = self.cluster() else { return };
+        while !peers.absent().is_empty() && self.clock.since_boot() < began + DISCOVERY_MAX {
+            self.clock.sleep(DISCOVERY_INTERVAL).await;
+        }
     }
 
     /// Sets the peers. Only the first call has an effect.

@@ -217,13 +217,15 @@ impl Worker {
     }
 
     /// Returns the task that catches up after a freeze, repeats the notifications that peers have
-    /// missed, and declares this node's interests. It must run for as long as the worker has peers.
+    /// missed, declares this node's interests, and fetches the barriers of moves in progress. It
+    /// must run for as long as the worker has peers.
     pub fn keep_peers_consistent(&self) -> impl Future<Output = ()> + use<> {
         let catch_up = Arc::clone(&self.catch_up);
         let interests = Arc::clone(&self.interests);
         let open_files = Arc::clone(&self.renames).keep_interests();
+        let barriers = Arc::clone(&self.writer.locks).prefetch_barriers();
         async move {
-            tokio::join!(catch_up.run(), interests.keep_declared(), open_files);
+            tokio::join!(catch_up.run(), interests.keep_declared(), open_files, barriers);
         }
     }
 

@@ -116,9 +116,7 @@ impl Worker {
             PeerOperation::LoadFirst { key, share } => {
                 let path = Path::new(envelope.mount.clone(), key);
                 self.rules.charge_to(&path, share.as_deref());
-                self.pin_sweeper.record_fetch(&path);
-                let (status, reply) = self.loader.load_first_locally(&mount, path).await?;
-                Ok(PeerResponse::LoadedFirst(status, reply))
+                self.load_first_for_peer(&mount, path).await
             }
             PeerOperation::List(request, age_max) => {
                 self.lister.list_for_peer(&mount, request, age_max).await
@@ -146,6 +144,7 @@ impl Worker {
             PeerOperation::CatchUp { .. }
             | PeerOperation::Declare(_)
             | PeerOperation::Interest(_)
+            | PeerOperation::ListMoves { .. }
             | PeerOperation::LockMove(_)
             | PeerOperation::UnlockMove(_) => {
                 unreachable!("it was answered above")
@@ -240,8 +239,21 @@ impl Worker {
                 self.writer.locks.unlock(lock);
                 Ok(PeerResponse::Ack)
             }
+            PeerOperation::ListMoves { node } => {
+                // A move that begins after this reply must send its barrier to that node.
+                if let Some(peers) = self.router.cluster() {
+                    peers.record_contact(*node);
+                }
+                Ok(PeerResponse::Moves(self.writer.locks.own_barriers()))
+            }
             _ => return None,
         })
+    }
+
+    async fn load_first_for_peer(&self, mount: &Arc<Mount>, path: Path) -> Result<PeerResponse> {
+        self.pin_sweeper.record_fetch(&path);
+        let (status, reply) = self.loader.load_first_locally(mount, path).await?;
+        Ok(PeerResponse::LoadedFirst(status, reply))
     }
 
     async fn load_for_peer(

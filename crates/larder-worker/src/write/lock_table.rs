@@ -6,7 +6,10 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use larder_protocol::wire::move_lock::{LockReply, MoveKind, MoveLock};
+use larder_protocol::{
+    member::WorkerId,
+    wire::move_lock::{LockReply, MoveKind, MoveLock},
+};
 
 /// What a change does to its files. Only a write can be lost to a removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +71,12 @@ impl LockTable {
         self.locks.iter().any(|held| held.lock.id == lock.id && held.expiry > now)
     }
 
+    /// Returns the locks of `node` that hold changes back.
+    pub(super) fn barriers_of(&self, node: WorkerId) -> Vec<MoveLock> {
+        let locks = self.locks.iter().map(|held| &held.lock);
+        locks.filter(|it| it.node == node && it.kind != MoveKind::Rename).cloned().collect()
+    }
+
     pub(super) fn unlock(&mut self, lock: &MoveLock) {
         self.locks.retain(|held| held.lock != *lock);
     }
@@ -116,8 +125,6 @@ fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use larder_protocol::member::WorkerId;
-
     use super::*;
 
     const LEASE: (Duration, Duration) = (Duration::ZERO, Duration::from_secs(10));

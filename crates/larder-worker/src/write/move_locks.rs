@@ -9,13 +9,15 @@
 //! A peer keeps a barrier as a lease that the mover renews. A mover that freezes loses its claim
 //! sooner, and then removes nothing. A move does not wait for a peer that is unreachable. Changes
 //! through that peer race like those made directly at the store, against which the removal's
-//! condition protects.
+//! condition protects. A node that has just started asks its peers for their barriers before its
+//! first change.
 //!
 //! A move that is refused anywhere releases all that it has, so waits form no cycle.
 //!
-//! Locking: one mutex guards the table, and is held only while it is read or updated.
+//! Locking: one mutex guards the table, and is held only while it is read or updated. `asked` is
+//! held while the peers answer, so that changes wait for their barriers.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{
@@ -60,6 +62,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct MoveLocks {
     table: Mutex<LockTable>,
     unlocked: Notify,
+    /// When this process started.
+    started: Duration,
+    /// The peers that this process has asked for their barriers. `None` until it first does.
+    asked: tokio::sync::Mutex<Option<HashSet<WorkerId>>>,
     id: WorkerId,
     random: Random,
     clock: Clock,
@@ -89,6 +95,8 @@ impl MoveLocks {
         Arc::new(Self {
             table: Mutex::default(),
             unlocked: Notify::new(),
+            started: resources.clock.elapsed(),
+            asked: tokio::sync::Mutex::default(),
             id: resources.id,
             random: Random::new(),
             clock: resources.clock.clone(),
@@ -108,6 +116,10 @@ impl MoveLocks {
         if keys.is_empty() || MoveGuard::is_in_scope() {
             return Ok(None);
         }
+        // Later, a renewal has brought every barrier.
+        if mount.record.is_shared && self.clock.elapsed() < self.started + LEASE {
+            waiting(Wait::Peer, Box::pin(self.fetch_barriers())).await;
+        }
         let files: Vec<_> = keys.iter().map(|key| mount.record.store_uri(key)).collect();
         let deadline = self.clock.elapsed() + LOCK_WAIT_MAX;
         while self.clock.elapsed() < deadline {
@@ -119,6 +131,39 @@ impl MoveLocks {
             self.clock.timeout(PAUSE_MAX, waiting(Wait::Peer, unlocked)).await;
         }
         Err(Error::exhausted("the file's directory is still being renamed; try again later"))
+    }
+
+    /// Asks for the peers' barriers at the start, so that the first change need not wait for them.
+    pub(crate) async fn prefetch_barriers(self: Arc<Self>) {
+        if self.mounts.all().any(|it| it.record.is_shared && it.record.check_writable().is_ok()) {
+            self.fetch_barriers().await;
+        }
+    }
+
+    /// Takes the barriers of each responding peer that has not been asked for them yet.
+    async fn fetch_barriers(&self) {
+        let Some(peers) = self.router.cluster() else { return };
+        let mut asked = self.asked.lock().await;
+        if asked.is_none() {
+            self.router.wait_for_members(self.clock.since_boot()).await;
+        }
+        let asked = asked.get_or_insert_default();
+        let mut nodes = peers.reachable();
+        nodes.retain(|node| !asked.contains(node) && !peers.is_silent(*node));
+        let request = PeerOperation::ListMoves { node: self.id };
+        let ask = |node: &WorkerId| self.router.tell_node(*node, request.clone());
+        for response in join_all(nodes.iter().map(ask)).await {
+            let Ok(PeerResponse::Moves(locks)) = response else { continue };
+            for lock in &locks {
+                self.lock_for_peer(lock);
+            }
+        }
+        asked.extend(nodes);
+    }
+
+    /// Returns the barriers of this node's moves.
+    pub(crate) fn own_barriers(&self) -> Vec<MoveLock> {
+        self.table.lock().barriers_of(self.id)
     }
 
     /// Returns whether a change of `key` would have to wait for the rename of a directory.

@@ -203,6 +203,8 @@ async fn a_writer_that_restarts_with_a_backlog_has_its_peer_revalidate() {
             is_absent,
             ..<_>::default()
         }));
+        // In its first ten seconds, a node waits for absent members before its first change.
+        pass(&fixture, 10).await;
         fixture.worker.remove(path("a"), Removal::default()).await.unwrap();
         let fixture = restart(fixture, || options(freshness), exit).await;
         let (peer, _task) = connect(&fixture, Peer::default());
