@@ -109,6 +109,24 @@ def test_a_read_that_waits_for_a_restart_sees_an_earlier_change(nodes, paths, mo
         assert reader.stdout.read() == expected
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_read_waits_for_a_slow_store_if_the_file_may_have_changed(nodes, paths, proxy, restarts):
+    paths[0].write_bytes(b"one")
+    program = 'import os; os.pread(3, 9, 0), input("\\n"), os.write(1, os.pread(3, 9, 0))'
+    command = ["sh", "-c", 'exec "$0" -c "$1" 3<"$2"', sys.executable, program, paths[1]]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as reader:
+        reader.stdout.readline()
+        if restarts:
+            nodes[1].crash()
+        write(paths[0], "ab", b" two")
+        # Neither node may answer from the metadata that the upload has left.
+        nodes[0].stop()
+        proxy.faults({"match": {"method": "HEAD"}, "action": {"delay": {"ms": 3000}}})
+        if restarts:
+            nodes[1].start()
+        assert reader.communicate(b"\n")[0] == b"one two"
+
+
 def test_following_a_log_fetches_only_its_end(nodes, paths):
     paths[0].write_bytes(os.urandom(6 << 20))
     with open(paths[1], "rb", buffering=0) as file:

@@ -192,6 +192,13 @@ impl KernelCaches {
         }
     }
 
+    /// Returns whether an inode's file has changed since the kernel was given its attributes, or
+    /// may have changed while no process was serving the mount.
+    pub(crate) fn may_have_changed(&self, number: u64) -> bool {
+        let index = self.name_index.lock();
+        index.is_expired(number) || index.inherited.contains(&number)
+    }
+
     /// Returns whether a read of an inode may have waited for this process to adopt the mount.
     pub(crate) fn is_inherited(&self, number: u64) -> bool {
         self.name_index.lock().inherited.contains(&number)

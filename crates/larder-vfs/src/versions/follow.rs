@@ -35,10 +35,13 @@ use crate::{
     store::ResolvedEntry,
 };
 
-/// How long the attributes are cached after that.
-const OUTAGE_TTL: Duration = Duration::from_secs(5);
 /// How long a read or `stat` waits for the store. An open file stays usable during an outage.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The wait if the file may have changed through Larder, so that a slow store does not hide the
+/// change. It must be shorter than the timeout of the FUSE request.
+const CHANGE_WAIT_MAX: Duration = Duration::from_secs(8);
+/// How long the attributes are cached if the store has failed or not responded.
+const OUTAGE_TTL: Duration = Duration::from_secs(5);
 
 impl Versions {
     /// Makes the kernel ask for the attributes of a file that has changed. It asks for nothing
@@ -71,7 +74,9 @@ impl Versions {
     ) -> Result<Stat> {
         let began = self.context.elapsed();
         self.recall_edits_in_background(number);
-        let followed = self.follow_in_time(number, Succession::Edited).await;
+        let wait_max =
+            if self.caches.may_have_changed(number) { CHANGE_WAIT_MAX } else { STORE_WAIT_MAX };
+        let followed = self.follow_within(number, Succession::Edited, wait_max).await;
         let exists = match followed {
             Err(error) if Refusal::of(&error) == Some(Refusal::Stranded) => return Err(error),
             followed => followed.ok(),
@@ -103,12 +108,16 @@ impl Versions {
 
     /// Like [`Self::follow`], but gives up soon if the store does not respond.
     pub(crate) async fn follow_in_time(&self, number: u64, least: Succession) -> Result<bool> {
+        self.follow_within(number, least, STORE_WAIT_MAX).await
+    }
+
+    async fn follow_within(&self, number: u64, least: Succession, wait: Duration) -> Result<bool> {
         let inode =
             self.names.inodes.get(number).ok_or_else(|| Error::stale("the inode is gone"))?;
         if self.caches.followed_path(&inode).is_none() {
             return Ok(true);
         }
-        let followed = self.context.clock().timeout(STORE_WAIT_MAX, self.follow(number, least));
+        let followed = self.context.clock().timeout(wait, self.follow(number, least));
         followed.await.ok_or_else(|| Error::unavailable("the store did not respond in time"))?
     }
 
