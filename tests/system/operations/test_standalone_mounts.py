@@ -144,7 +144,7 @@ def test_pending_uploads_wait_for_their_own_store(host, uri, bucket, proxy, stor
 
 
 def test_a_server_that_exits_late_leaves_the_next_mount_alone(host, uri, bucket):
-    """The kernel gives the device number of the first mount to the second."""
+    """The kernel reuses device numbers, so both mounts have the same one."""
     host.run(f"mount -t larder {uri} /mnt/data")
     [previous] = host.servers()
     os.kill(previous, signal.SIGSTOP)

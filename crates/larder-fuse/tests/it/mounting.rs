@@ -117,7 +117,7 @@ fn unmount_succeeds_after_manual_unmount() {
     assert!(!is_mounted(mounted.directory.path()));
 }
 
-/// The kernel gives the device number of the first mount to the second.
+/// The kernel reuses device numbers, so both mounts have the same one.
 #[test]
 fn unmount_leaves_a_later_mount_at_the_same_path() {
     if !can_mount() {

@@ -77,8 +77,8 @@ impl Update {
 }
 
 impl ListingWatch {
-    /// Returns the latest update whose key belongs in `page`, but is not there. The page continues
-    /// behind the name `after`.
+    /// Returns the latest update whose key is missing from `page`, although the page covers it.
+    /// The page starts after the key `after`, as with S3's `start-after`.
     pub(super) fn missed(
         &self,
         request: &ListRequest,

@@ -199,7 +199,7 @@ impl KernelCaches {
         index.is_expired(number) || index.inherited.contains(&number)
     }
 
-    /// Returns whether a read of an inode may have waited for this process to adopt the mount.
+    /// Returns whether the kernel got an inode from a previous process, and has not read it since.
     pub(crate) fn is_inherited(&self, number: u64) -> bool {
         self.name_index.lock().inherited.contains(&number)
     }
