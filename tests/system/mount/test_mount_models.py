@@ -145,6 +145,22 @@ def test_random_rows_of_a_mapped_file(serve, proxy, tmp_path, read_ahead_kb):
 
 @FULL
 @needs_root
+def test_a_scan_keeps_its_read_ahead_if_the_kernel_has_reclaimed_some_declined_pages(serve, proxy):
+    path = serve("tokens.bin", DATA)
+    scanned = range(8 * MIB, 72 * MIB)
+    with Mapping(path, DATA) as mapping, path.open("rb") as file:
+        for place in random.Random(2).sample(range(4 * MIB, len(DATA), 2048), 30):
+            mapping.check(place, place + 2048)
+        # The kernel reads these holes ahead of the scan, which then skips them.
+        for hole in scanned[::3 * MIB]:
+            os.posix_fadvise(file.fileno(), hole, 128 * KIB, os.POSIX_FADV_DONTNEED)
+        proxy.reset()
+        mapping.check(scanned.start, scanned.stop)
+        assert proxy.requests() <= len(scanned) // (256 * KIB), "the scan is not fetched page by page"
+
+
+@FULL
+@needs_root
 @pytest.mark.parametrize("rows_per_open", [1, 10])
 def test_a_scan_after_a_loader_that_reopens_its_file_is_not_split_into_pages(serve, rows_per_open):
     path = serve("tokens.bin", DATA)

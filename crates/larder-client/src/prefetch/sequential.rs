@@ -9,9 +9,10 @@
 //!
 //! Long reads at random offsets each look sequential for a while. So when a stream ends without
 //! using its readahead, later streams get smaller windows. This lasts until some stream grows as
-//! long as the maximum window.
+//! long as the maximum window. Reads that are shorter than a page always keep a window as long as
+//! their stream, because otherwise each page would cost a request.
 
-use larder_core::ByteRange;
+use larder_core::{ByteRange, PAGE_SIZE};
 
 use super::AHEAD_MAX;
 
@@ -69,10 +70,10 @@ impl SequentialReads {
         let found = self.streams.iter().rposition(|stream| stream.continued_by(range, tolerance));
         let Some(at) = found else {
             if self.streams.last().is_some_and(SequentialRead::ended_early) {
-                self.wasted_streams += 1;
+                self.wasted_streams = self.wasted_streams.saturating_add(1);
             }
             let confident = length >= LONG_READ && range.start <= REORDER_MAX;
-            let window = if confident { self.window(length) } else { 0 };
+            let window = if confident { self.window(length, length) } else { 0 };
             self.push(SequentialRead {
                 begin: range.start,
                 front: range.end,
@@ -95,7 +96,7 @@ impl SequentialReads {
         // Only forward reads get readahead. The data that follows a late, out-of-order read is
         // already being fetched.
         let is_sequential = forward && stream.is_sequential(length);
-        let window = if is_sequential { self.window(stream.read) } else { 0 };
+        let window = if is_sequential { self.window(stream.read, length) } else { 0 };
         stream.ahead_to = stream.ahead_to.max(range.end + window);
         self.push(stream);
         window
@@ -107,9 +108,11 @@ impl SequentialReads {
         near.map(|stream| stream.read).max().unwrap_or(0)
     }
 
-    /// Returns the window size for a stream that has read `read` bytes.
-    fn window(&self, read: u64) -> u64 {
-        let growth = GROWTH.checked_shr(self.wasted_streams).unwrap_or(0);
+    /// Returns the window size for a stream that has read `read` bytes, of which its last read
+    /// was `length`.
+    fn window(&self, read: u64, length: u64) -> u64 {
+        let growth_min = if length < PAGE_SIZE { 1 } else { 0 };
+        let growth = GROWTH.checked_shr(self.wasted_streams).unwrap_or(0).max(growth_min);
         let far = if self.wasted_streams == 0 { read.min(FAR_AHEAD_MAX) } else { 0 };
         read.saturating_mul(growth).min(AHEAD_MAX).max(far)
     }
@@ -268,6 +271,22 @@ mod tests {
                 Some(&(40 * MIB)),
                 "a sequential reader regains the full window"
             );
+        }
+    }
+
+    #[test]
+    fn short_reads_keep_a_window_after_wasted_streams() {
+        const RUNS: u64 = 20;
+        for (length, run) in [(4 * KIB, MIB), (16 * KIB, 8 * MIB)] {
+            let starts = (0..RUNS).map(|number| number * 64 * MIB);
+            let offsets = starts.flat_map(|start| (start..start + run).step_by(length as usize));
+            let reads: Vec<_> = offsets.map(|offset| (offset, length)).collect();
+            let count = fetches(&reads, u64::MAX) as u64;
+            assert!(count <= 10 * RUNS, "{count} fetches for {RUNS} runs of {run} bytes");
+
+            let mut streams = SequentialReads::default();
+            let windows = reads.iter().map(|(offset, _)| record(&mut streams, *offset, length));
+            assert_eq!(windows.fold(0, |_, window| window), run, "the last window");
         }
     }
 
