@@ -50,7 +50,7 @@ def test_a_renewed_certificate_is_served_without_a_start(secured, tmp_path, monk
         assert is_ready("first") and serves("first")
     with pytest.raises((OSError, http.client.BadStatusLine)):
         urllib.request.urlopen(f"http://127.0.0.1:{secured.http_port}/readyz", timeout=10)
-    assert "https://" in secured.log.read_text()
+    secured.wait_for_log("https://")
     shutil.copy(tmp_path / "second.pem", tmp_path / "face.pem")
     until(lambda: is_ready("first") and "keeping the previous one" in secured.log.read_text())
     shutil.copy(tmp_path / "second.key", tmp_path / "face.key")

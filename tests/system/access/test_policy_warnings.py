@@ -5,7 +5,6 @@ import json
 import subprocess
 
 import pytest
-from support.harness import until
 from support.named_keys import allow, client, deny, give
 from support.servers import Lake
 
@@ -51,4 +50,4 @@ def test_each_way_to_give_a_policy_warns(node, tmp_path):
     assert WARNING in json.loads(reply)["warnings"][0]
     sts = client(node, give(node, "bob", [allow("*", Resource="*")]), "sts")
     sts.assume_role(RoleArn="arn:aws:iam:::role/bob", RoleSessionName="query", Policy=MISSPELT)
-    until(lambda: WARNING in node.log.read_text())
+    node.wait_for_log(WARNING)

@@ -289,7 +289,8 @@ def test_no_key_becomes_an_owner_by_its_removal(larder):
     for verb in ["remove", "rotate"]:
         assert "would gain owner access" in larder.cli("keys", verb, "ana", check=False).stderr
     give(larder, "bob", [])
-    assert get(client(larder, pair), FILES[0]) == DENIED and "would gain full access" in larder.log.read_text()
+    assert get(client(larder, pair), FILES[0]) == DENIED
+    larder.wait_for_log("would gain full access")
 
 
 def test_files_as_people_save_them_are_read_or_refused(larder, tmp_path):

@@ -93,7 +93,7 @@ def test_rules_change_at_sighup_and_explain_names_them(origin, bucket, proxy, ma
     lake.larder.start()
     lake.load("hot/a")
     assert lake.fetched("hot/a", "tmp/b", "cold/a") == 0
-    assert "reloaded rules and credentials" in lake.log()
+    lake.larder.wait_for_log("reloaded rules and credentials")
 
 
 def test_what_is_pinned_stays_and_low_goes_first(origin, bucket, proxy, make_larder):

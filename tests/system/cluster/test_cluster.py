@@ -158,7 +158,7 @@ def test_who_has_another_key_is_no_node(origin, bucket, make_cluster, tmp_path):
     other.write_text("a secret of somebody else, long enough too\n")
     cluster = make_cluster(1)
     stranger = cluster.add(key=other)
-    until(lambda: "it has a different cluster key" in stranger.log.read_text())
+    stranger.wait_for_log("it has a different cluster key")
     for node in cluster.nodes:
         assert others(node) == []
         assert cluster.read(node, "cold") == b"bytes"

@@ -142,5 +142,6 @@ def test_a_frozen_rename_of_a_directory_reports_a_file_that_was_taken_meanwhile(
             os.rename(two / "old/job", two / "taken")
         finally:
             nodes[0].process.send_signal(signal.SIGCONT), may_go_on.set()
-    assert isinstance(move.exception(), OSError) and "moved or removed /lake/old/job" in nodes[0].log.read_text()
+    assert isinstance(move.exception(), OSError)
+    nodes[0].wait_for_log("moved or removed /lake/old/job")
     assert {"taken", "new/job", "new/rest"} <= set(lake.stored())

@@ -155,4 +155,4 @@ def test_under_a_retention_policy_locks_are_local_on_every_node(make_cluster):
         for node in nodes:
             with locked(node.fuse / "lake/job"):
                 assert not is_free(node.fuse / "lake/job")
-            assert "not shared with other nodes: a retention policy" in node.log.read_text()
+            node.wait_for_log("not shared with other nodes: a retention policy")

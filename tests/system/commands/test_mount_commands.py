@@ -243,7 +243,7 @@ def test_a_reload_applies_mounts_and_the_file_wins(larder_on, minio):
     tables = table("first", one, 'freshness = "always"') + table("both", two) + table("bad", "s3://no-such-bucket")
     (node.directory / "larder.toml").write_text(tables)
     node.process.send_signal(signal.SIGHUP)
-    until(lambda: "mount bad" in node.log.read_text())
+    node.wait_for_log("mount bad")
     assert {name: it["origin"] for name, it in listed(node).items()} == {"both": "file", "first": "file", "flag": "flag"}
     assert (read(node, "first", "a"), read(node, "both", "a")) == (b"3", b"2")
     assert "file (overrides a command)" in node.cli("mount", "list").stdout
@@ -300,7 +300,7 @@ def test_a_joining_node_names_the_flag_that_shares_a_local_store(larder_on, mini
     (first := larder_on(minio, {}, config=config)).start()
     joining = f'[cluster]\nlisten = "127.0.0.1:{free_port()}"\njoin = ["{address}"]\n'
     (second := larder_on(minio, {}, config=joining)).start()
-    until(lambda: "--shared" in second.log.read_text())
+    second.wait_for_log("--shared")
     (first.directory / "larder.toml").write_text(config + "shared = true\n")
     first.process.send_signal(signal.SIGHUP)
     until(lambda: buckets(second) == ["lake"])
@@ -338,7 +338,7 @@ def test_nodes_that_join_without_mounts_wait_for_the_seed(larder_on, minio):
     seed, one, two = (f"127.0.0.1:{free_port()}" for _ in range(3))
     joiners = [larder_on(minio, {}, config=peer_config(own, other, seed)).spawn() for own, other in [(one, two), (two, one)]]
     for node in joiners:
-        until(lambda node=node: "node is reachable" in node.log.read_text())
+        node.wait_for_log("node is reachable")
     for address in (one, two):
         assert "has not received any mounts" in peer_error(address, "/v1/mounts", "All")
     assert not any(node.ready() for node in joiners)
@@ -352,7 +352,7 @@ def test_nodes_that_join_without_mounts_wait_for_the_seed(larder_on, minio):
 def test_a_node_that_joins_without_mounts_fails_if_nobody_answers(larder_on, minio):
     node = larder_on(minio, {}, config=peer_config(*(f"127.0.0.1:{free_port()}" for _ in range(2)))).spawn()
     assert node.process.wait(120) > 0
-    assert "reported the cluster's mounts within 60 s" in node.log.read_text()
+    node.wait_for_log("reported the cluster's mounts within 60 s")
 
 
 def test_a_rule_for_a_removed_mount_does_not_block_reloads(larder_on, minio):
@@ -377,8 +377,8 @@ def test_a_first_configured_mount_waits_for_uploads_to_adopted_mounts(cluster, m
         # A child process would flush the file when it closes its copy of the descriptor.
         file.write(b"precious")
         second.process.send_signal(signal.SIGHUP)
-        until(lambda: "reloaded" in second.log.read_text())
-        assert "/lake/draft is being written" in second.log.read_text()
+        second.wait_for_log("reloaded")
+        second.wait_for_log("/lake/draft is being written")
         assert buckets(second) == ["lake"]
     until(lambda: second.cli("reload", check=False).returncode == 0)
     assert buckets(second) == ["own"] and read(second, "own", "draft") == b"precious"
@@ -395,8 +395,8 @@ def test_a_reload_waits_for_uploads_on_the_nodes_that_adopt_the_mount(cluster, m
     with open(second.fuse / "lake/draft", "wb", buffering=0) as file:
         file.write(b"precious")
         first.process.send_signal(signal.SIGHUP)
-        until(lambda: "reloaded" in first.log.read_text())
-        assert "/lake/draft is being written" in first.log.read_text()
+        first.wait_for_log("reloaded")
+        first.wait_for_log("/lake/draft is being written")
     until(lambda: first.cli("reload", check=False).returncode == 0)
     assert minio.s3.get_object(Bucket=old, Key="draft")["Body"].read() == b"precious"
     until(lambda: listed(second)["lake"]["uri"] == f"s3://{new}")

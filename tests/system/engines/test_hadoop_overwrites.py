@@ -59,4 +59,4 @@ def test_spark_loses_no_row_of_an_overwritten_table(origin, bucket, make_larder,
                 failure = count("rows", kind, table)
                 assert "FAILED_READ_FILE" in str(failure), f"{table}: {failure}"
                 assert count("rows", kind, table) == FILES * rows, table
-    assert "cached metadata showed its previous version" in larder.log.read_text()
+    larder.wait_for_log("cached metadata showed its previous version")

@@ -146,4 +146,4 @@ def test_a_load_needs_no_room_in_the_state(larder, origin, bucket):
     fill(origin, bucket, 1)
     (larder.state / "jobs").write_text("in the way")
     assert "1 file," in larder.cli("load", "/lake/d").stderr
-    assert "failed to persist job;" in larder.log.read_text()
+    larder.wait_for_log("failed to persist job;")

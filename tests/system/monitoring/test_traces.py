@@ -135,7 +135,7 @@ def test_hung_collector_costs_only_traces(make_larder, origin, bucket):
         assert [read(larder, "a") for _ in range(30)] == [b"data"] * 30
         larder.stop()
     assert larder.process.returncode == 0
-    assert 'OTEL_TRACES_SAMPLER: "xray" is not supported' in larder.log.read_text()
+    larder.wait_for_log('OTEL_TRACES_SAMPLER: "xray" is not supported')
 
 
 def test_wrong_port_is_reported(collector, make_larder, bucket):
@@ -143,4 +143,4 @@ def test_wrong_port_is_reported(collector, make_larder, bucket):
     larder = make_larder({"lake": f"s3://{bucket}"}, environment=environment)
     larder.start()
     larder.s3.list_objects_v2(Bucket="lake")
-    until(lambda: "OTEL_EXPORTER_OTLP_PROTOCOL matches the port" in larder.log.read_text())
+    larder.wait_for_log("OTEL_EXPORTER_OTLP_PROTOCOL matches the port")

@@ -38,7 +38,7 @@ def crash_and_adopt(larder):
     before = adoptions(larder)
     larder.crash()
     larder.start()
-    assert adoptions(larder) == before + 1, larder.log.read_text()[-4000:]
+    until(lambda: adoptions(larder) == before + 1, explain=lambda: larder.log.read_text()[-4000:])
 
 
 def suspects_a_request(larder):
@@ -417,7 +417,8 @@ def test_other_settings_remount_and_say_so(setting, reason, mounted, lake):
     mounted.crash()
     mounted.config = f"[fuse]\n{setting}\n"
     mounted.start()
-    assert adoptions(mounted) == 0 and reason in mounted.log.read_text()
+    mounted.wait_for_log(reason)
+    assert adoptions(mounted) == 0
     assert (lake / "file").read_bytes() == b"content"
     with pytest.raises(OSError):
         os.listdir(directory)

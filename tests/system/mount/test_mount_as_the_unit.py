@@ -136,7 +136,7 @@ def test_startup_and_doctor_warn_of_hidden_programs(mounted, lake, put, stored, 
         put("file")
         subprocess.run(["sh", "-c", "echo whole > file"], cwd=lake, check=True, timeout=WAIT_S)
         assert stored("file") == {"file": b"whole\n"}
-        assert "has rewritten a file" in mounted.log.read_text()
+        mounted.wait_for_log("has rewritten a file")
     finally:
         mounted.crash()  # `unshare` ignores SIGTERM.
 

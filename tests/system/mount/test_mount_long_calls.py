@@ -44,7 +44,7 @@ def test_a_call_ends_before_the_kernel_would_panic(site):
     larder = start("unshare", "--mount", "sh", "-ec", PANICKING, pathlib.Path("/proc/sys/kernel/random/boot_id").read_text().strip())
     with pytest.raises(OSError, match="Input/output"):
         pathlib.Path(f"/proc/{larder.process.pid}/root{larder.fuse}/lake/slow").write_text("kept")
-    until(lambda: "hung_task_timeout_secs" in larder.log.read_text())
+    larder.wait_for_log("hung_task_timeout_secs")
     relay.release.set()
     until(lambda: larder.cli("cat", "/lake/slow", check=False).stdout == "kept")
 
@@ -56,7 +56,7 @@ def test_a_restart_on_an_old_kernel_serves_others_while_it_waits_for_a_close(sit
         closing = pool.submit(os.system, f"echo x | dd status=none of={larder.fuse}/lake/slow")
         assert relay.arrived.wait(WAIT_S)
         restart = pool.submit(larder.cli, "restart")
-        until(lambda: "waiting for changes" in larder.log.read_text())
+        larder.wait_for_log("waiting for changes")
         (larder.fuse / "lake/other").write_text("other")
         assert larder.s3.get_object(Bucket="lake", Key="other")["Body"].read() == b"other" and not closing.done()
         relay.release.set()

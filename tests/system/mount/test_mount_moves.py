@@ -42,7 +42,7 @@ def test_attributes_that_waited_for_the_store_hide_no_newer_file(origin, bucket,
     (lake / "a").write_text("ours")
     proxy.faults({"match": {"method": "PUT"}, "action": BUSY})
     (lake / "a").chmod(0o600)
-    until(lambda: "stays on local disk" in mounted.log.read_text(), 150)
+    mounted.wait_for_log("stays on local disk", 150)
     origin.s3.put_object(Bucket=bucket, Key="a", Body=b"theirs")
     proxy.faults()
     until(lambda: waiting(mounted)["files"]["count"] == 0)
@@ -96,7 +96,7 @@ def test_a_rename_cut_short_removes_only_its_own_copies(origin, bucket, mounted,
     proxy.faults()
     origin.s3.put_object(Bucket=bucket, Key="new/edited", Body=b"after the crash")
     mounted.start()
-    until(lambda: "recovered an interrupted directory rename" in mounted.log.read_text())
+    mounted.wait_for_log("recovered an interrupted directory rename")
     assert stored() == {**before, "new/edited": b"after the crash"}
 
 

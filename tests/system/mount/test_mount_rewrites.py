@@ -129,7 +129,7 @@ def test_a_killed_rewrite_is_kept_aside(mounted, lake, put, stored):
         assert (lake / name).read_bytes() == FORMER, name
     assert stored() == dict.fromkeys(KILLED, FORMER)
     assert kept(mounted) == dict.fromkeys(KILLED, b"half")
-    assert mounted.log.read_text().count("the program that was rewriting it was killed") == len(KILLED)
+    until(lambda: mounted.log.read_text().count("the program that was rewriting it was killed") == len(KILLED))
     # The next attempt succeeds, and a restart uploads nothing that was kept.
     (lake / "sigkill").write_bytes(b"whole")
     mounted.stop()

@@ -165,7 +165,7 @@ def test_a_directory_with_names_that_are_not_shown_says_why_it_stays(origin, buc
     with pytest.raises(OSError) as refused:
         (lake / "d").rmdir()
     assert refused.value.errno == errno.ENOTEMPTY
-    until(lambda: "contains a name the mount cannot show" in mounted.log.read_text())
+    mounted.wait_for_log("contains a name the mount cannot show")
 
 
 # What docs/mount.md declares, and the cases of pjdfstest that meet it.

@@ -462,7 +462,7 @@ def test_a_killed_larder_uploads_at_its_next_start(mounted, lake, origin, bucket
     until(lambda: (lake / "stale").read_text() == "by somebody else")
     kept = [path for path in (mounted.state / "staging/kept").rglob("*") if path.is_file()]
     assert [path.read_text() for path in kept] == ["unsaved"]
-    assert str(kept[0]) in mounted.log.read_text()
+    mounted.wait_for_log(str(kept[0]))
     assert str(kept[0]) in mounted.cli("doctor", check=False).stdout
 
 

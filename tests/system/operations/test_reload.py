@@ -56,7 +56,7 @@ def allocated(directory):
 def test_what_needs_a_restart_is_named_until_it_is_undone(node):
     node.write('memory_budget = "100MiB"\n[s3]\nanonymous = true\n[scrub]\nrate = "0"')
     node.process.send_signal(signal.SIGHUP)
-    until(lambda: "s3.anonymous: false -> true" in node.log.read_text())
+    node.wait_for_log("s3.anonymous: false -> true")
     assert "needs `larder restart`: memory_budget" in node.cli("status").stdout
     assert node.disks()["one"]["scrub"] is None
     assert "memory_budget:" not in call(f"{node.http}/api/v1/status")

@@ -144,7 +144,8 @@ def test_s3_clients_without_retries_notice_no_restart(make_node, tmp_path, mount
     with repeating(*s3_steps(node.s3, "w", written), lambda: call(f"{node.http}/readyz")):
         runs = [json.loads(node.cli("restart", "--json").stdout) for _ in range(2)]
     assert {(it["pid"], it["mount"]) for it in runs} == {(node.process.pid, "adopted" if mounted else None)}
-    assert runs[0]["id"] != runs[1]["id"] and node.log.read_text().count("\nready\n") == 3
+    assert runs[0]["id"] != runs[1]["id"]
+    until(lambda: node.log.read_text().count("\nready\n") == 3)
     assert {key: (tmp_path / "store" / key).read_bytes() for key in written} == written
     assert before and sorted(databases()) == before, "no descriptor leaks through exec"
     assert (node.keeper() is not None) == mounted
@@ -363,7 +364,8 @@ def test_nothing_is_written_to_the_bare_mount_point_unnoticed(node):
     (node.fuse / "stray").write_bytes(b"mine")
     node.start()
     [moved] = node.directory.glob("mnt.unsaved-*/stray")
-    assert moved.read_bytes() == b"mine" and str(moved.parent) in node.log.read_text()
+    assert moved.read_bytes() == b"mine"
+    node.wait_for_log(str(moved.parent))
     assert os.listdir(node.fuse) == ["lake"]
     for command in (["status", "--verbose"], ["doctor"]):
         assert str(moved.parent) in node.cli(*command, check=False).stdout
@@ -380,7 +382,8 @@ def test_a_restart_waits_for_no_store(make_node):
         with concurrent.futures.ThreadPoolExecutor() as pool:
             waiting = pool.submit(node.s3.get_object, Bucket="slow", Key="a")
             assert "the mount was kept" in node.cli("restart").stdout
-            assert waiting.exception(WAIT_S) and "still in flight" in node.log.read_text()
+            assert waiting.exception(WAIT_S)
+            node.wait_for_log("still in flight")
         assert (node.fuse / "lake/a").read_bytes() == BODY
 
 
@@ -480,7 +483,8 @@ def test_buckets_that_cannot_be_listed_refuse_a_restart_but_end_no_successor(lar
     node.crash()
     node.settle = lambda: None
     node.start()
-    assert bucket in os.listdir(node.fuse) and "ListBuckets failed" in node.log.read_text()
+    assert bucket in os.listdir(node.fuse)
+    node.wait_for_log("ListBuckets failed")
 
 
 @pytest.mark.parametrize("name", ["SIGHUP", "SIGUSR2", "SIGTERM"])
@@ -497,7 +501,7 @@ os.execv("{BINARIES}/larder", sys.argv)
     with subprocess.Popen([BINARIES / "larder", "--state", node.state, "restart"], env=clean_environment()) as command:
         try:
             if name == "SIGHUP":
-                until(lambda: "reloaded" in node.log.read_text())
+                node.wait_for_log("reloaded")
                 # The C library blocks all signals while it starts a thread.
                 status = pathlib.Path(f"/proc/{node.process.pid}/status")
                 until(lambda: "SigBlk:\t0000000000000000" in status.read_text())

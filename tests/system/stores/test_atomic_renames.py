@@ -116,7 +116,8 @@ def test_a_directory_is_renamed_without_a_copy(store, larder):
 def test_a_refused_rename_is_made_by_copies(store, larder):
     store.is_denied = True
     (larder.fuse / "lake/d").rename(larder.fuse / "lake/new")
-    assert store.files() == moved(FILES, "d", "new") and "cannot rename a directory atomically" in larder.log.read_text()
+    assert store.files() == moved(FILES, "d", "new")
+    larder.wait_for_log("cannot rename a directory atomically")
 
 
 @pytest.mark.parametrize("lost", ["reply", "process"])

@@ -5,7 +5,7 @@ import time
 
 import pytest
 from support.clouds import Azure, Blob, Google, daemon, parse
-from support.harness import FULL, until
+from support.harness import FULL
 from support.named_keys import get
 from support.stores import mount, refusal, serving
 
@@ -65,7 +65,7 @@ def test_a_metadata_service_may_be_late_for_a_new_pod(tmp_path, uri):
     with (late_service(google if uri.startswith("gs") else azure, is_up) as url,
           daemon(tmp_path, mount(uri, endpoint=url), metadata_at(url, tmp_path)) as larder):
         larder.start()
-        until(lambda: "metadata service" in larder.log.read_text())
+        larder.wait_for_log("metadata service")
         is_up.append(True)
         assert get(larder.s3, "a") == b"x"
 

@@ -3,7 +3,6 @@
 
 import pytest
 from support.clouds import AZURE_KEY, Blob, DataLake, Google, mounted
-from support.harness import until
 from support.relay import Relay, error
 from support.stores import mount
 
@@ -44,7 +43,7 @@ def test_an_edit_warns_of_the_annotations_that_it_drops(minio, larder_on, tmp_pa
         (larder := larder_on(relay, {"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt")).start()
         with open(larder.fuse / "lake/a", "ab") as file:
             file.write(b"y")
-        until(lambda: "annotations" in larder.log.read_text())
+        larder.wait_for_log("annotations")
 
 
 def test_a_standard_object_stays_so_in_a_cold_bucket(tmp_path):

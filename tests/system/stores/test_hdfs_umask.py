@@ -5,7 +5,7 @@ import os
 import urllib.parse
 
 import pytest
-from support.harness import FULL, until
+from support.harness import FULL
 from support.hdfs import hdfs
 from support.stores import mount, serving
 
@@ -92,7 +92,7 @@ def test_the_mount_refuses_what_it_cannot_keep(make_larder, tmp_path):
         for change in (lambda: lake.chmod(0o700)), (lambda: os.chown(lake, 5, 5)):
             with pytest.raises(PermissionError):
                 change()
-        until(lambda: 'fuse.owners = "off"' in larder.log.read_text())
+        larder.wait_for_log('fuse.owners = "off"')
 
 
 @FULL

@@ -12,7 +12,7 @@ import huggingface_hub
 import pytest
 import urllib3
 from huggingface_hub.errors import HfHubHTTPError, RepositoryNotFoundError
-from support.harness import FULL, Larder, stop_all, until
+from support.harness import FULL, Larder, stop_all
 from support.hub_mock import Repository, Zeros, running_hub
 from support.hub_site import (
     hub,  # noqa: F401
@@ -227,13 +227,13 @@ def test_a_login_token_that_expires(hub, new_larder, tmp_path):
     config = {name: mount(f"hf://models/org/{name}", name, endpoint=hub.url, freshness="always") for name in kinds}
     log_in("hf_secret", 30 * 86_400 + 3600)
     (larder := new_larder({}, config="".join(config.values()), environment={"HF_HOME": tmp_path})).start()
-    assert "days_left=30" in larder.log.read_text()
+    larder.wait_for_log("days_left=30")
     get = lambda name: fetch(larder, f"org/{name}/resolve/main/a", authorization=f"Bearer {larder.access}:{larder.secret}")
 
     hub.tokens = {"hf_refreshed"}
     log_in("hf_secret", -1)
     assert get("public").data == b"1"
-    until(lambda: "reading without a token" in larder.log.read_text())
+    larder.wait_for_log("reading without a token")
     said = [get(name).headers["x-error-message"] for name in ["private", "gated"]]
     said.append(refusal(new_larder({}, config=config["private"], environment={"HF_HOME": tmp_path})))
     for it in said:

@@ -188,7 +188,7 @@ def test_a_program_that_fails_makes_nobody_else_of_us(
 
     until(is_unavailable, 60, interval=0.5)
     assert larder.s3.get_object(Bucket="lake", Key="known")["Body"].read() == b"known"
-    assert "failed to refresh the store's credentials" in larder.log.read_text()
+    larder.wait_for_log("failed to refresh the store's credentials")
     assert not role.served
 
 

@@ -300,6 +300,13 @@ class Larder:
         except OSError:
             return False
 
+    def wait_for_log(self, text, seconds=WAIT_S):
+        """Waits until the log contains `text`. A separate thread writes the log, so a line can
+        appear after the reply to the request that caused it."""
+        __tracebackhide__ = True
+        until(lambda: text in self.log.read_text(), seconds,
+              explain=lambda: f"the log lacks {text!r}:\n{self.log.read_text()[-4000:]}")
+
     def metric(self, name, **labels):
         """The sum of a metric over all label sets that fit."""
         total = 0.0
