@@ -7,6 +7,7 @@ import os
 import pathlib
 import sqlite3
 import sys
+import time
 
 
 def flock(directory):
@@ -64,6 +65,8 @@ def sqlite(directory):
         value = database.execute("insert into rows(filler) values (randomblob(3000))").lastrowid
         database.execute("commit")
         yield value
+        # SQLite does not queue for its lock, but polls every 100 ms. Without a pause, one writer can starve the others.
+        time.sleep(0.1)
 
 
 if __name__ == "__main__":
