@@ -9,8 +9,10 @@
 //!
 //! Long reads at random offsets each look sequential for a while. So when a stream ends without
 //! using its readahead, later streams get smaller windows. This lasts until some stream grows as
-//! long as the maximum window. Reads that are shorter than a page always keep a window as long as
-//! their stream, because otherwise each page would cost a request.
+//! long as the maximum window.
+//!
+//! Small reads, below the cache's page size, never lose their readahead: the window is at least as
+//! large as what the stream has read. Without it, every page would take its own store request.
 
 use larder_core::{ByteRange, PAGE_SIZE};
 
@@ -108,10 +110,9 @@ impl SequentialReads {
         near.map(|stream| stream.read).max().unwrap_or(0)
     }
 
-    /// Returns the window size for a stream that has read `read` bytes, of which its last read
-    /// was `length`.
-    fn window(&self, read: u64, length: u64) -> u64 {
-        let growth_min = if length < PAGE_SIZE { 1 } else { 0 };
+    /// Returns the readahead size for a stream that has read `read` bytes in total.
+    fn window(&self, read: u64, last_read_length: u64) -> u64 {
+        let growth_min = if last_read_length < PAGE_SIZE { 1 } else { 0 };
         let growth = GROWTH.checked_shr(self.wasted_streams).unwrap_or(0).max(growth_min);
         let far = if self.wasted_streams == 0 { read.min(FAR_AHEAD_MAX) } else { 0 };
         read.saturating_mul(growth).min(AHEAD_MAX).max(far)
@@ -285,8 +286,11 @@ mod tests {
             assert!(count <= 10 * RUNS, "{count} fetches for {RUNS} runs of {run} bytes");
 
             let mut streams = SequentialReads::default();
-            let windows = reads.iter().map(|(offset, _)| record(&mut streams, *offset, length));
-            assert_eq!(windows.fold(0, |_, window| window), run, "the last window");
+            let mut last_window = 0;
+            for (offset, _) in reads {
+                last_window = record(&mut streams, offset, length);
+            }
+            assert_eq!(last_window, run);
         }
     }
 

@@ -199,7 +199,8 @@ impl KernelCaches {
         index.is_expired(number) || index.inherited.contains(&number)
     }
 
-    /// Returns whether the kernel got an inode from a previous process, and has not read it since.
+    /// Returns whether the kernel cached an inode before the server restarted, so that its length
+    /// and pages there may be stale.
     pub(crate) fn is_inherited(&self, number: u64) -> bool {
         self.name_index.lock().inherited.contains(&number)
     }
