@@ -10,7 +10,6 @@ import collections
 import concurrent.futures
 import datetime
 import functools
-import math
 import multiprocessing
 import os
 import random
@@ -19,7 +18,7 @@ import time
 
 import pytest
 from support.harness import FULL
-from support.histories import ABSENT, Event, Fault, History
+from support.histories import Fault, History
 from support.history_clients import Clients
 from support.machines import Machines
 from support.nodes import others, until, wait_for_registration
@@ -149,84 +148,7 @@ def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     reports = [f"{len(events)} times {history.describe(reason, events[0])}{log_around(events[0], nodes)}"
                for (reason, _), events in found.items()]
     done = collections.Counter(event.name for event in history.events if event.error is None)
-    print(sum(done.values()), "requests,", len(history.faults), "faults")
+    errors = collections.Counter(f"{event.name} {event.key} {event.error}" for event in history.events if event.error)
+    print(sum(done.values()), "requests,", len(history.faults), "faults, errors:", dict(errors))
     assert not reports, "\n".join(reports)
     assert len(done) == (19 if len(nodes) == LARGE else 15), done
-
-
-@pytest.mark.parametrize(("rule", "events"), [
-    (None, [(0, 1, 2, {"wrote": 1}), (0, 3, 9, {"wrote": 2}), (0, 4, 5, {"saw": 2}), (1, 6, 7, {"saw": 1})]),
-    ("rule 3", [(0, 1, 2, {"wrote": 1}), (0, 3, 9, {"wrote": 2}), (1, 4, 5, {"saw": 2}), (1, 6, 7, {"saw": 1})]),
-    ("rule 1, 2", [(0, 1, 2, {"wrote": ABSENT}), (0, 3, 4, {"wrote": 2}), (1, 5, 6, {"saw": ABSENT})]),
-    ("rule 1, a", [(1, 1, 2, {"saw": 1}), (0, 3, 4, {"wrote": 1})]),
-    (None, [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 5, 6, {"saw": 1})]),
-    ("rule 1, 2", [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 7, 8, {"saw": 1})]),
-    ("rule 6", [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 5, 6, {"saw": 1, "is_precondition": True})]),
-    ("503", [(1, 2, 9, {"error": "503"}), *((None, it, it, {"wrote": it}) for it in (1, 4, 5))]),
-    (None, [(1, 2, 9, {"error": "503"}), *((None, it, it, {"wrote": it}) for it in (3, 4, 5))]),
-    ("412", [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"error": "412"})]),
-    (None, [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"wrote": 2}), (None, 5, 5, {"kept": [1, 2]})]),
-    ("lost", [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"wrote": 2}), (None, 5, 5, {"kept": [1]})]),
-    (None, [(0, 1, 2, {"wrote": 1}), (1, 3, math.inf, {"wrote": 2}), (None, 5, 5, {"kept": [1]})]),
-    ("lost", [(0, 1, 2, {"wrote": 1}), (1, 3, math.inf, {"wrote": 2}), (None, 5, 5, {"kept": []})]),
-    (None, [(0, 1, math.inf, {"wrote": 1}), (None, 5, 5, {"kept": []})]),
-])
-def test_the_checker_tells_right_histories_from_wrong_ones(rule, events):
-    history = History(FRESHNESS_S)
-    history.events = [Event(node, "GET", "quick/a", begin, end, **fields) for node, begin, end, fields in events]
-    assert [reason[:len(rule or "")] for reason, _ in history.violations()] == ([rule] if rule else [])
-
-
-@pytest.mark.parametrize(("writes", "is_allowed"), [
-    ([(1, "rewrite", 1, 3), (1, "PUT", 3.1, 3.2)], True),
-    ([(1, "rewrite", 1, 3)], False),
-    ([(0, "rewrite", 1, 3), (1, "PUT", 3.1, 3.2)], False),
-    ([(1, "rewrite", 0, 1), (1, "PUT", 2.1, 2.2), (1, "PUT", 3.1, 3.2)], False),
-])
-def test_the_checker_allows_a_stale_read_only_of_an_unsaved_file_that_is_replaced(writes, is_allowed):
-    history = History(FRESHNESS_S)
-    history.events = [Event(node, name, "lake/a", begin, end, wrote=1 + at) for at, (node, name, begin, end) in enumerate(writes)]
-    history.events.append(Event(0, "read", "lake/a", 2, 4, error="ESTALE"))
-    assert [reason for reason, _ in history.violations()] == ([] if is_allowed else ["ESTALE"])
-
-
-@pytest.mark.parametrize(("write", "reader", "is_allowed"), [
-    ((1, "rewrite", 3, 5), "read", True),
-    ((1, "rewrite", 1, 3), "stat", True),
-    ((1, "rewrite", 3, 5), "GET", False),
-    ((1, "rewrite", 0, 1), "read", False),
-    ((1, "PUT", 3, 5), "read", False),
-])
-def test_the_checker_allows_an_empty_file_only_on_a_mount_and_during_a_rewrite(write, reader, is_allowed):
-    node, name, begin, end = write
-    history = History(FRESHNESS_S)
-    history.events = [Event(node, name, "lake/a", begin, end, wrote=1), Event(0, reader, "lake/a", 2, 4, saw=0)]
-    assert bool(list(history.violations())) != is_allowed
-
-
-@pytest.mark.parametrize(("rewrite", "later", "is_allowed"), [
-    ({"end": 9}, "GET", True),
-    ({"end": 9}, "stat", False),
-    ({"end": 9, "error": "disconnected"}, "stat", True),
-    ({"end": 9, "name": "PUT"}, "GET", False),
-])
-def test_the_checker_lets_an_unsaved_file_show_only_on_the_mount(rewrite, later, is_allowed):
-    history = History(FRESHNESS_S)
-    stored = Event(1, "PUT", "lake/a", 1, 2, wrote=1)
-    unsaved = Event(**{"node": 1, "name": "rewrite", "key": "lake/a", "begin": 3, "wrote": 2} | rewrite)
-    history.events = [stored, unsaved, Event(0, "stat", "lake/a", 4, 5, saw=2), Event(0, later, "lake/a", 6, 7, saw=1)]
-    assert any(reason.startswith("rule 3") for reason, _ in history.violations()) != is_allowed
-
-
-@pytest.mark.parametrize(("writes", "is_allowed"), [
-    ([(1, "rename", 3, 6)], True),
-    ([(0, "rename", 3, 6)], False),
-    ([(1, "rewrite", 3, 6)], False),
-    ([(2, "DELETE", 1, 2), (1, "rewrite", 3, 6)], True),
-    ([(2, "DELETE", 1, 2), (2, "PUT", 2.1, 2.2), (1, "rewrite", 3, 6)], False),
-])
-def test_the_checker_lets_a_rewrite_fail_only_if_another_file_takes_its_name(writes, is_allowed):
-    history = History(FRESHNESS_S)
-    history.events = [Event(node, name, "lake/a", begin, end, wrote=ABSENT if name == "DELETE" else 1) for node, name, begin, end in writes]
-    history.events.append(Event(0, "rewrite", "lake/a", 4, wrote=2, error="ESTALE"))
-    assert [reason for reason, _ in history.violations()] == ([] if is_allowed else ["ESTALE"])

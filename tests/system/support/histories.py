@@ -25,6 +25,10 @@ CATCH_UP_S = 6
 WAKE_UP_S = 1.5
 # How often a GET starts again because its object was overwritten before the first byte.
 RESTARTS = 3
+# The share of an operation's calls that may fail without a fault, although each error is allowed.
+MAX_ERROR_SHARE = 0.15
+# Fewer errors than this say nothing about their share.
+MIN_ERRORS = 10
 
 
 @dataclasses.dataclass
@@ -35,7 +39,7 @@ class Event:
     name: str
     key: str
     begin: float
-    # Infinite for a write whose outcome is unknown: it may still happen.
+    # When the call returned.
     end: float = math.inf
     wrote: object = None
     saw: object = None
@@ -44,6 +48,24 @@ class Event:
     error: str | None = None
     # The values that the store has in the end, under this name and the one that it was renamed to.
     kept: list[int] | None = None
+
+    @property
+    def is_refused(self):
+        """Whether this is a write that Larder has set aside, and so will never upload."""
+        return self.wrote is not None and self.error == "ESTALE"
+
+    @property
+    def is_in_doubt(self):
+        """Whether this is a failed write that may still take effect."""
+        return self.wrote is not None and self.error is not None and not self.is_refused
+
+    @property
+    def latest_effect(self):
+        return math.inf if self.is_in_doubt else self.end
+
+    @property
+    def acknowledged(self):
+        return self.end if self.error is None else math.inf
 
     def __str__(self):
         fields = {"wrote": self.wrote, "saw": self.saw, "kept": self.kept, "error": self.error}
@@ -75,20 +97,32 @@ class History:
             for node, reads in grouped((it for it in events if it.saw is not None), lambda it: it.node):
                 yield from self.check_reads(node, reads, writes)
             for audit in (it for it in events if it.kept is not None):
-                floor = Floor((it.end, it.begin) for it in writes).at(audit.begin)
-                if floor > -math.inf and not any(it.wrote in audit.kept and it.end >= floor for it in writes):
+                floor = Floor((it.acknowledged, it.begin) for it in writes).at(audit.begin)
+                if floor > -math.inf and not any(it.wrote in audit.kept and it.latest_effect >= floor for it in writes):
                     yield "lost, an acknowledged write is under neither name", audit
+        yield from self.check_error_shares()
+
+    def check_error_shares(self):
+        """The manual allows errors in races. An operation that fails in most of them is still broken."""
+        calm = (it for it in self.events if not self.meets_fault(it))
+        for _, calls in grouped(calm, lambda it: (it.name, it.key)):
+            errors = [it for it in calls if it.error]
+            if len(errors) >= MIN_ERRORS and len(errors) > MAX_ERROR_SHARE * len(calls):
+                yield f"too many errors, {len(errors)} of {len(calls)} calls", errors[0]
 
     def check_reads(self, node, reads, writes):
         by_value = dict(grouped(writes, lambda it: it.wrote))
         # Each pair says: from this time on, writes that had ended before that time are outdated.
-        acknowledged = Floor((it.end, it.begin) for it in writes)
+        acknowledged = Floor((it.acknowledged, it.begin) for it in writes)
+        refused_until = {it.wrote: self.replaced_by(it, node, writes) for it in writes if it.is_refused}
         delivered = Floor((self.due(it, node), it.begin) for it in writes)
         sources = [[it for it in by_value.get(read.saw, []) if it.begin < read.end] for read in reads]
         shown = []
         for read, candidates in zip(reads, sources, strict=True):
             floor = (acknowledged if read.is_precondition else delivered).at(self.known_since(read))
-            if current := [it for it in candidates if it.end >= floor]:
+            if self.known_since(read) > refused_until.get(read.saw, math.inf):
+                yield "rule 1, a write that was refused", read
+            elif current := [it for it in candidates if it.latest_effect >= floor]:
                 shown.append((read, current))
             elif self.saw_truncation(read, writes):
                 continue
@@ -100,15 +134,21 @@ class History:
             binding = [(read, current) for read, current in shown if self.binds(read, current, is_on_mount)]
             answered = Floor((read.end, min(it.begin for it in current)) for read, current in binding)
             for read, current in shown:
-                if (read.name in ON_MOUNT) == is_on_mount and all(it.end < answered.at(read.begin) for it in current):
+                if (read.name in ON_MOUNT) == is_on_mount and all(it.latest_effect < answered.at(read.begin) for it in current):
                     yield "rule 3, older than an earlier answer", read
+
+    def replaced_by(self, refused, node, writes):
+        """The time until which `node` may show a refused write.
+
+        A new file is saved before another node removes or replaces it, so it can be in the store until then."""
+        return max([refused.end, *(self.due(it, node) for it in name_takers(refused, writes))])
 
     def binds(self, read, sources, is_on_mount):
         """Whether a later answer, on the mount or over S3, must be as new as `read`, which `sources` explain.
 
         A mount also shows another node's unsaved rewrite. S3 does not, and the mount itself falls back
         to the stored file if the save fails or the writer's node does not answer."""
-        unsaved = [it for it in sources if it.name == "rewrite" and read.name in ON_MOUNT and read.begin < it.end]
+        unsaved = [it for it in sources if it.name == "rewrite" and read.name in ON_MOUNT and read.begin < it.latest_effect]
         return all(is_on_mount and it.error is None and not self.meets_fault(it) for it in unsaved)
 
     def meets_fault(self, event):
@@ -123,10 +163,10 @@ class History:
 
     def due(self, write, node):
         """The time from which `node` must show a write."""
-        limit = write.end + self.freshness[write.key.partition("/")[0]]
+        limit = write.acknowledged + self.freshness[write.key.partition("/")[0]]
         if write.node is None:
             return limit
-        due = write.end
+        due = write.acknowledged
         for fault in self.faults:
             if fault.kind == "partition" and set(fault.nodes) == {write.node, node} and fault.begin < due:
                 due = max(due, fault.end + CATCH_UP_S)
@@ -150,21 +190,19 @@ class History:
             # The bytes of an open file are in the memory of its node, unless another node was still writing them.
             return any(event.begin < it.end and it.begin < event.end for it in crashes) or self.lost_unsaved_file(event, writes)
         if event.error == "ESTALE" and event.name == "rewrite":
-            # Its file was removed while it was open, or another node has given the name to a new file.
-            removals = (it for it in writes if it.wrote == ABSENT or (it.node != event.node and makes_new_file(it, writes)))
-            return any(runs_between(event, it.begin, it.end) for it in removals)
+            return bool(name_takers(event, writes))
         if event.error == "disconnected":
-            return any(event.begin < it.end and it.begin < event.begin + 60 for it in crashes)
+            return any(event.begin < it.end and it.begin < event.end for it in crashes)
         if event.error == "EIO" and event.name == "rename":
             # Its lease has lapsed, and another client has removed its copy.
             return any(it.begin - 1 < event.begin < it.end + CATCH_UP_S and removal.wrote == ABSENT
-                       and event.begin < removal.end and removal.begin < it.end + CATCH_UP_S
+                       and event.begin < removal.latest_effect and removal.begin < it.end + CATCH_UP_S
                        for it in self.faults for removal in writes)
         if event.error == "503":
             overwrites = [it for it in writes if it.node is None and event.begin < it.end and it.begin < event.end]
             return event.name == "GET" and len(overwrites) >= RESTARTS
         # A GET is refused if a cached listing has shown a version that is gone unnoticed.
-        is_unnoticed = any(it.begin < event.end and self.due(it, event.node) > it.end for it in writes)
+        is_unnoticed = any(it.begin < event.end and self.due(it, event.node) > it.acknowledged for it in writes)
         return event.error == "412" and is_unnoticed
 
     def describe(self, reason, event):
@@ -189,17 +227,23 @@ class Floor:
 
 
 def runs_between(write, begin, end):
-    """Whether `write` is in progress at some time between `begin` and `end`. A failed write has no end of its own."""
-    return write.begin < end and begin < (write.end if write.error is None else write.begin + CATCH_UP_S)
+    """Whether `write` is in progress at some time between `begin` and `end`. One in doubt may outlast its call."""
+    return write.begin < end and begin < write.end + (CATCH_UP_S if write.is_in_doubt else 0)
+
+
+def name_takers(rewrite, writes):
+    """The writes that removed the file of `rewrite` while it was open, or gave its name to a new file on another node."""
+    concurrent = (it for it in writes if runs_between(it, rewrite.begin, rewrite.end))
+    return [it for it in concurrent if it.wrote == ABSENT or (it.node != rewrite.node and makes_new_file(it, writes))]
 
 
 def makes_new_file(write, writes):
     """Whether `write` is a rename, or a rewrite that may have found its file removed."""
     if write.name != "rewrite":
         return write.name == "rename"
-    removals = (it for it in writes if it.wrote == ABSENT and it.name != "start" and it.begin < write.end)
-    earlier = [it for it in writes if it.wrote != ABSENT and it.end < write.begin]
-    return any(all(it.begin < removal.end for it in earlier) for removal in removals)
+    removals = (it for it in writes if it.wrote == ABSENT and it.name != "start")
+    last_written = max((it.begin for it in writes if it.wrote != ABSENT and it.acknowledged < write.begin), default=-math.inf)
+    return any(runs_between(it, last_written, write.end) for it in removals)
 
 
 def rewrites_elsewhere(read, writes):

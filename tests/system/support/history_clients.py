@@ -17,13 +17,24 @@ import random
 import time
 from multiprocessing.synchronize import Event as Flag
 
-from botocore.exceptions import ClientError, ConnectionError, HTTPClientError, IncompleteReadError
+from botocore.exceptions import (
+    ClientError,
+    ConnectionError,
+    EndpointConnectionError,
+    HTTPClientError,
+    IncompleteReadError,
+)
 
 from support.histories import ABSENT, Event
 
 FILES = ["lake/a", "lake/b", "quick/a"]
-# Only this file is also written in place, and only that one directly at the store.
-REWRITTEN, OUTSIDE = "lake/rewritten", "quick/outside"
+# This file is also written in place.
+REWRITTEN = "lake/rewritten"
+# So is this one, but nobody removes it or renames a file over it. No rewrite of it may fail.
+NEVER_REMOVED = "lake/never-removed"
+# This file is also written directly at the store.
+OUTSIDE = "quick/outside"
+KEYS = [*FILES, REWRITTEN, NEVER_REMOVED, OUTSIDE]
 # All nodes append to this file under a lock, and keep it open.
 LOG = "lake/log"
 # The files of a renamed directory that other nodes save meanwhile.
@@ -48,9 +59,10 @@ class Clients:
         self.last_rewrite = {}
         # The old and the new names of directories, and how long a rename takes.
         self.moves, self.move_seconds = [], 0.5
-        for key in [*FILES, REWRITTEN, OUTSIDE]:
+        for key in KEYS:
             nodes[0].s3.put_object(**self.named(key) | {"Key": f"{name}/keep"}, Body=b"")
             history.events.append(Event(None, "start", key, 0, 0, wrote=ABSENT))
+        self.put(0, NEVER_REMOVED)
         nodes[0].s3.put_object(**self.named(LOG), Body=b"x")
         history.events.append(Event(None, "start", LOG, 0, 0, wrote=1))
         self.followers = [os.open(self.path(it, LOG), os.O_RDONLY) for it in range(len(nodes))]
@@ -67,6 +79,8 @@ class Clients:
         event = Event(node, name, key, time.monotonic(), wrote=wrote)
         try:
             yield event
+        except EndpointConnectionError:  # The request was never sent.
+            event.error, event.wrote = "disconnected", None
         except (ConnectionError, HTTPClientError, IncompleteReadError):
             event.error = "disconnected"
         except ClientError as error:
@@ -75,15 +89,16 @@ class Clients:
             event.error = errno.errorcode[error.errno]
         if event.error in ("404", "ENOENT") and wrote in (None, ABSENT):
             event.error, event.wrote, event.saw = None, None, ABSENT
-        if event.error is None or event.wrote is None:
-            event.end = time.monotonic()
+        event.end = time.monotonic()
         self.history.events.append(event)
 
     def run(self, node, operations, pauses, seed, stop):
         choices = random.Random(seed)
         while not stop.is_set():
             time.sleep(choices.choice(pauses))
-            choices.choice(operations)(node, choices.choice([*FILES, REWRITTEN, OUTSIDE]))
+            operation, key = choices.choice(operations), choices.choice(KEYS)
+            if key != NEVER_REMOVED or operation not in (self.delete, self.unlink, self.rename):
+                operation(node, key)
 
     def put(self, node, key, name="PUT"):
         with self.record(node, name, key, next(self.values)) as event:
@@ -131,10 +146,11 @@ class Clients:
             self.store.put_object(**self.named(OUTSIDE), Body=content(event.wrote))
         time.sleep(0.3)
 
-    def rewrite(self, node, _key):
-        with self.record(node, "rewrite", REWRITTEN, next(self.values)) as event:
-            self.last_rewrite[node] = event
-            self.path(node, REWRITTEN).write_bytes(content(event.wrote))
+    def rewrite(self, node, key):
+        key = REWRITTEN if key in FILES else NEVER_REMOVED
+        with self.record(node, "rewrite", key, next(self.values)) as event:
+            self.last_rewrite[node, key] = event
+            self.path(node, key).write_bytes(content(event.wrote))
 
     def append(self, node, _key):
         with self.record(node, "append", LOG) as event, self.path(node, LOG).open("ab") as file:
@@ -180,7 +196,7 @@ class Clients:
                      for it in files]
             with self.record(mover, "rename directory", names[1], still.wrote) as event:
                 self.path(mover, old).rename(self.path(mover, new))
-            self.history.events.append(dataclasses.replace(event, key=names[0], wrote=ABSENT, error=None))
+            self.history.events.append(dataclasses.replace(event, key=names[0], wrote=ABSENT, end=event.acknowledged, error=None))
             # One rename that meets a fault must not spread the next saves too thinly.
             self.move_seconds = min(time.monotonic() - event.begin, 2 * self.move_seconds)
             for save in saves:
@@ -239,5 +255,5 @@ class Clients:
         """Records a request on the mount, but no answer from a file that is being rewritten there."""
         with self.record(node, name, key) as event:
             yield event
-            if key == REWRITTEN and node in self.last_rewrite and self.last_rewrite[node].end > event.begin:
+            if (node, key) in self.last_rewrite and self.last_rewrite[node, key].latest_effect > event.begin:
                 event.saw = None
