@@ -69,8 +69,8 @@ pub(crate) fn load_files<'a>(mut files: impl Iterator<Item = &'a PathBuf>) -> Re
 
 /// Adds every profile of a credentials file to `keys`.
 ///
-/// Fails with `Invalid`, with file and line, if the file is malformed; `Denied` without read
-/// permission.
+/// Fails with `Invalid` if the file is malformed or every user can access it; `Denied` without
+/// read permission.
 pub(crate) fn add_file(keys: &mut AccessKeys, path: &Path) -> Result<()> {
     read(path)?.into_iter().try_for_each(|pair| {
         if let Some(doubt) = pair.warning {
@@ -103,19 +103,15 @@ fn read(path: &Path) -> Result<Vec<ProfileCredentials>> {
     if metadata.len() > FILE_LENGTH_MAX {
         return Err(Error::invalid(format!("{shown} is too large to be a credentials file")));
     }
-    if is_exposed(metadata.uid(), metadata.mode()) {
-        tracing::warn!(
-            file = %shown,
-            "credentials file is accessible to other users; restrict it with chmod 600"
-        );
-    }
     let text = fs::read_to_string(path).map_err(unreadable)?;
-    parse(&text).map_err(|error| error.context(shown))
-}
-
-/// Root may let a group read its file, which is how Kubernetes gives a secret to a pod.
-fn is_exposed(owner: u32, mode: u32) -> bool {
-    mode & if owner == 0 { 0o037 } else { 0o077 } != 0
+    let profiles = parse(&text).map_err(|error| error.context(&shown))?;
+    // A group may have access: Kubernetes gives secrets and volumes to a pod that way.
+    if metadata.mode() & 0o006 != 0 {
+        return Err(Error::invalid(format!(
+            "every user can access the credentials file {shown}; restrict it with `chmod 600`"
+        )));
+    }
+    Ok(profiles)
 }
 
 /// The credentials of one profile. Does not implement `Debug`, because it holds a secret.
@@ -234,12 +230,6 @@ mod tests {
             assert!(message.contains(line) && !message.contains("hunter2"), "{message}");
         }
         assert!(parse("").is_err());
-    }
-
-    #[test]
-    fn only_root_may_share_credentials_with_a_group() {
-        assert!(!is_exposed(0, 0o440) && !is_exposed(1000, 0o600));
-        assert!(is_exposed(1000, 0o440) && is_exposed(0, 0o660) && is_exposed(0, 0o604));
     }
 
     #[test]

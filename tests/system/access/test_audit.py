@@ -147,6 +147,7 @@ def test_keys_and_temporary_keys_are_logged_without_secrets(node):
     line = one(node, operation="CONTROL.POST.KEYS", keys=[{"name": "ana", "verb": "add"}])
     assert (line["requester"], line["access_keys"]) == (ME, {"ana": pair["AccessKeyId"]})
     (node.directory / "pair").write_text("[x]\naws_access_key_id = BROUGHT\naws_secret_access_key = brought-secret")
+    (node.directory / "pair").chmod(0o600)
     node.cli("keys", "add", "bob", "--credentials", node.directory / "pair")
     node.cli("keys", "remove", "nobody", check=False)
     assert one(node, keys=[{"name": "nobody", "verb": "remove"}])["outcome"] == "failed"

@@ -202,6 +202,7 @@ def test_the_store_decides_for_each_key_and_object(make_larder, origin, bucket, 
     larder = make_larder({}, config=f'fuse.key = "ana"\n{config}', writable=["lake"], fuse=tmp_path / "mnt")
     larder.start()
     (tmp_path / "pair").write_text("[x]\naws_access_key_id = {}\naws_secret_access_key = {}".format(*pair.values()))
+    (tmp_path / "pair").chmod(0o600)
     larder.cli("keys", "add", "ana", "--credentials", tmp_path / "pair")
     s3 = client(larder, pair)
     assert all(get(larder.s3, key) == key.encode() for key in FILES)
@@ -293,8 +294,20 @@ def test_no_key_becomes_an_owner_by_its_removal(larder):
     larder.wait_for_log("would gain full access")
 
 
+def test_a_credentials_file_that_every_user_can_read_is_refused(larder, tmp_path):
+    (file := tmp_path / "keys").write_text("[x]\naws_access_key_id = ANA\naws_secret_access_key = secret")
+    (config := tmp_path / "keys.toml").write_text(f'[s3]\ncredentials_files = ["{file}"]\n')
+    for command in (["config", "check", config], ["keys", "add", "ana", "--credentials", file]):
+        file.chmod(0o644)
+        refused = larder.cli(*command, check=False)
+        assert refused.returncode == 2 and "chmod 600" in refused.stdout + refused.stderr
+        file.chmod(0o640)
+        larder.cli(*command)
+
+
 def test_files_as_people_save_them_are_read_or_refused(larder, tmp_path):
     file, pair = tmp_path / "pair", "[x]\naws_access_key_id = ANA\naws_secret_access_key = secret"
+    file.touch(0o600)
     for more, said in [(" # mine", "line 3: everything after"), ("\naws_session_token = t", "line 4: session tokens are not"),
                        ("\naws_access_key_id = BOB", "line 4: duplicate key in this profile")]:
         file.write_text(pair + more)

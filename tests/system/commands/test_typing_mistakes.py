@@ -106,6 +106,7 @@ def test_keys_in_quotes_are_read_and_read_again(make_larder, origin, bucket, tmp
     profile = "[default]\naws_access_key_id = \"{}\"\naws_secret_access_key = '{}'\n".format
     (tmp_path / "store").write_text(profile(origin.access, origin.secret))
     (tmp_path / "clients").write_text(profile("OLD", "secret"))
+    (tmp_path / "clients").chmod(0o600)
     config = f'[s3]\ncredentials_files = ["{tmp_path}/clients"]\n' + mount(f"s3://{bucket}", credentials_file=tmp_path / "store")
     (larder := make_larder({}, config=config)).start()
     old, new = (s3_client(larder.url, it, "secret") for it in ("OLD", "NEW"))
