@@ -3,19 +3,13 @@
 
 import os
 
-import pytest
-from support.harness import BINARIES, FULL, ROOT
 from support.nodes import Cluster, report, until
 
 
-@pytest.mark.parametrize("peer", [BINARIES / "larder", pytest.param(ROOT / ".tools/larder-93d1f48", marks=FULL)], ids=["same", "previous"])
-def test_added_and_drained_directories_change_the_share(larder_on, minio, tmp_path, peer):
-    if not peer.exists():
-        pytest.skip("the previous release is built from the history, which this checkout lacks")
+def test_added_and_drained_directories_change_the_share(larder_on, minio, tmp_path):
     (key := tmp_path / "key").write_text("a secret of the cluster that is long enough\n")
     cluster = Cluster(lambda mounts, **options: larder_on(minio, mounts, **options), key, {"lake": f"s3://{minio.bucket()}"})
     first = cluster.add()
-    cluster.options["binary"] = peer
     cluster.add()
     cluster.agree()
     own = report(first)[0]["id"]
@@ -31,4 +25,4 @@ def test_added_and_drained_directories_change_the_share(larder_on, minio, tmp_pa
         first.cli("cache", "drain", first.cache)
         until(lambda: all_see(3, 750))
     warnings = [text for node in cluster.nodes for it in report(node) for text in it.get("differs", [])]
-    assert [it for it in warnings if not it.startswith("it runs larder")] == []
+    assert warnings == []

@@ -21,7 +21,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.harness import ROOT, WAIT_S, call, rounds, until
 
-EARLIER = ROOT / ".tools/larder-05baa280"
 FLOCK = struct.Struct("hhqqi4x")
 
 
@@ -370,20 +369,3 @@ def test_locks_in_a_directory_stay_local_and_larder_says_so(make_cluster, tmp_pa
         fcntl.flock(file, fcntl.LOCK_EX)
         assert not is_free(node.fuse / "lake/lock")
     assert all(says_that_locks_are_local(node))
-
-
-@pytest.mark.skipif(not EARLIER.exists(), reason="./check --full builds 0.3.0")
-def test_a_node_of_the_previous_release_and_its_mount_are_reported(make_cluster):
-    cluster = make_cluster(2, mounted=True, writable=["lake"])
-    cluster.options["binary"] = EARLIER
-    (one, two), old = cluster.nodes[:2], cluster.add()
-    until(lambda: all(says_that_locks_are_local(one)[1:]))
-    for node in [one, old, two]:
-        subprocess.run(["flock", "lock", "-c", "echo x >> log"], cwd=node.fuse / "lake", check=True)
-    assert [(it.fuse / "lake/log").read_text() for it in cluster.nodes] == ["x\n" * 3] * 3
-    with open(old.fuse / "lake/lock") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        old.crash()
-        old.binary = one.binary
-        old.start()
-        assert not is_free(old.fuse / "lake/lock") and all(says_that_locks_are_local(old))

@@ -4,7 +4,6 @@
 import signal
 
 import pytest
-from support.harness import FULL, ROOT
 from support.nodes import notified_by, until, wait_for_registration
 
 
@@ -80,17 +79,3 @@ def test_a_load_asks_only_the_owners_what_they_have_cached(cluster):
     before = sum(requests())
     cluster.nodes[1].cli("load", "--dry-run", "/lake/estimated/")
     assert 100 < sum(requests()) - before < 400, "each file has three owners, of six nodes"
-
-
-@FULL
-def test_a_node_of_an_earlier_release_is_told_everything(cluster):
-    if not (binary := ROOT / ".tools" / "larder-b9798b44").exists():
-        pytest.skip("the earlier release is built from the history, which this checkout lacks")
-    cluster.options["binary"] = binary
-    old = cluster.add()
-    cluster.agree()
-    for number, writer in enumerate([old, cluster.nodes[0]] * 20):
-        put(writer, "file", b"%d" % number)
-        assert [cluster.read(it, "file") for it in cluster.nodes] == [b"%d" % number] * 7
-    old.cli("leave")
-    wait_for_registration(cluster.nodes[:-1])

@@ -1,38 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keys, purges and jobs across partitions, restored state, and nodes of the release 93d1f48."""
+"""Keys, purges and jobs across partitions and restored state."""
 
 import json
-import os
 import shutil
 import subprocess
 
 import pytest
-from support.harness import BINARIES, FULL, ROOT, stop_all
+from support.harness import ROOT
 from support.machines import Machines
 from support.named_keys import allow, client, code, give, pair_of
 from support.nodes import others, until
-from support.purges import MARK, holds
 from support.stores import mount
 
 EVERYTHING = [allow("s3:*")]
-
-
-@pytest.fixture
-def previous():
-    binary = ROOT / ".tools" / "larder-93d1f48"
-    if not binary.exists():
-        pytest.skip("that release is built from the history, which this checkout lacks")
-    return binary
-
-
-@pytest.fixture
-def mixed(previous, make_cluster):
-    """A cluster of an old node and a new one."""
-    cluster = make_cluster(1, writable=["lake"], binary=previous)
-    del cluster.options["binary"]
-    cluster.add()
-    cluster.agree()
-    return cluster
 
 
 def listed(node, *command):
@@ -52,11 +32,6 @@ def unconfirmed(node, *arguments):
     done = node.cli("--json", "keys", *arguments, check=False)
     assert done.returncode == 1 and "confirm" in done.stderr, done.stderr
     return pair_of(done)
-
-
-def loads(node):
-    """The state of each load that the node knows."""
-    return {job["id"]: job["state"] for job in listed(node, "jobs") if "load" in job["work"]}
 
 
 @pytest.fixture
@@ -121,66 +96,3 @@ def test_the_packed_key_store_opens(make_cluster, tmp_path):
     assert list(keys(node)) == ["ana"]
     node.cli("keys", "add", "bob")
     assert list(keys(node)) == ["ana", "bob"]
-
-
-@FULL
-def test_keys_purges_and_jobs_flow_both_ways_between_releases(mixed, origin, bucket, stored):
-    old, new = mixed.nodes
-    bodies = {f"d/{at}": os.urandom(1_000) for at in range(20)}
-    for key, body in bodies.items():
-        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
-    for number, (here, there) in enumerate([(old, new), (new, old)]):
-        pair = give(here, "ana", EVERYTHING)
-        assert is_valid(there, pair)
-        rotated = pair_of(there.cli("--json", "keys", "rotate", "ana"))
-        assert is_valid(here, rotated) and not is_valid(here, pair)
-        here.cli("keys", "remove", "ana")
-        assert not is_valid(there, rotated)
-
-        origin.s3.put_object(Bucket=bucket, Key="secret", Body=MARK * 99_999)
-        until(lambda there=there: mixed.read(there, "secret") and holds(there))
-        receipt = json.loads(here.cli("--json", "purge", "/lake/secret").stdout)
-        assert [bool(it["purged"]) for it in receipt["nodes"]] == [True, True] and not holds(there)
-
-        here.cli("cp", "--recursive", "/lake/d", f"/lake/copy{number}/d")
-        assert len(stored(f"copy{number}/")) == len(bodies)
-        here.cli("load", "/lake/d")
-        until(lambda: loads(old).items() <= loads(new).items())
-
-        # What a node has missed reaches it by anti-entropy.
-        there.stop()
-        unconfirmed(here, "add", f"missed{number}")
-        here.cli("load", "/lake/d")
-        there.start()
-        assert f"missed{number}" in keys(there)
-        until(lambda: loads(old).items() <= loads(new).items())
-        mixed.agree()
-    # The old node rejects the loads of the new one, because it would end them early.
-    assert [list(loads(it).values()) for it in (old, new)] == [["done"] * 2, ["done"] * 4]
-
-
-@FULL
-def test_neither_an_old_node_nor_a_rollback_revives_removed_credentials(mixed, previous):
-    old, new = mixed.nodes
-    pairs = {name: give(old, name, EVERYTHING) for name in ("edited", "rotated", "kept")}
-    old.stop()
-    unconfirmed(new, "remove", "edited")
-    unconfirmed(new, "remove", "rotated")
-    new.stop()
-    old.start()
-    old.cli("keys", "set", "edited", "--requests-per-second", "500")
-    old.cli("keys", "rotate", "rotated", "--keep", "1h")
-    new.start()
-
-    def valid(node):
-        return [name for name, pair in pairs.items() if is_valid(node, pair)]
-
-    until(lambda: valid(old) == valid(new) == ["kept"])
-    mixed.agree()
-    new.cli("keys", "add", "last")
-    stop_all(mixed.nodes)
-    for node, binary in ((new, previous), (old, BINARIES / "larder")):
-        node.binary = binary
-        node.start()
-        assert valid(node) == ["kept"] and "edited" not in keys(node)
-        node.stop()

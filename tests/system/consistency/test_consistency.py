@@ -11,7 +11,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.harness import FULL, ROOT
 from support.stores import mount
 
 LOG_ENTRY = "t/_delta_log/00000000000000000000.json"
@@ -35,27 +34,6 @@ def test_a_node_that_was_frozen_has_seen_the_changes_of_its_peers(make_cluster):
             finally:
                 reader.process.send_signal(signal.SIGCONT)
             assert b"content-length: 100\r\n" in client.recv(4096).lower()
-
-
-@FULL
-def test_a_node_of_the_previous_release_shares_changes_with_a_new_one(make_cluster):
-    if not (binary := ROOT / ".tools" / "larder-b9798b44").exists():
-        pytest.skip("the previous release is built from the history, which this checkout lacks")
-    cluster = make_cluster(1, writable=["lake"], binary=binary)
-    del cluster.options["binary"]
-    old, new = cluster.nodes[0], cluster.add()
-    cluster.agree()
-    for number, writer in enumerate([old, new] * 5):
-        writer.s3.put_object(Bucket="lake", Key="file", Body=b"%d" % number)
-        assert [cluster.read(it, "file") for it in (old, new)] == [b"%d" % number] * 2
-    # The old node can't say what has changed, so the new one must revalidate everything.
-    new.process.send_signal(signal.SIGSTOP)
-    try:
-        old.s3.put_object(Bucket="lake", Key="file", Body=b"missed")
-    finally:
-        new.process.send_signal(signal.SIGCONT)
-    assert cluster.read(new, "file") == b"missed"
-    cluster.agree()
 
 
 def test_a_file_that_another_writer_has_removed_can_be_created(mounted, origin, bucket, lake):

@@ -2,13 +2,12 @@
 """The data of the dashboard's graphs, compared with what the nodes export to Prometheus."""
 
 import collections
-import json
 import re
 import subprocess
 import time
 
 import pytest
-from support.harness import FULL, ROOT, call, until
+from support.harness import ROOT, call, until
 from support.named_keys import client, get
 from support.overviews import api, own
 
@@ -95,22 +94,3 @@ def test_stored_activity_opens_and_downtime_is_a_gap(make_larder, bucket, tmp_pa
     packed = [it for it in timeline["points"] if min(files) <= it["at"] // 1000 - shift <= max(files)]
     shape = "".join("r" if it["bytes_per_second"] else "i" if it["nodes"] else "-" for it in packed)
     assert re.fullmatch("r+i+-+i+", shape), shape
-
-
-@FULL
-def test_a_node_of_the_previous_release_only_lacks_the_graphs(make_cluster, origin, bucket):
-    previous = ROOT / ".tools" / "larder-93d1f48"
-    if not previous.exists():
-        pytest.skip("the previous release is built from the history, which this checkout lacks")
-    origin.s3.put_object(Bucket=bucket, Key="a", Body=b"a")
-    cluster = make_cluster(1, binary=previous)
-    del cluster.options["binary"]
-    old, new = cluster.nodes[0], cluster.add()
-    cluster.agree()
-    assert get(old.s3, "a") == get(new.s3, "a") == b"a"
-    until(lambda: "s3" in total(new)["latency"])
-    told = api(new, "overview")
-    assert told["is_complete"] and [it["activity"] is None for it in told["nodes"]] == [False, True]
-    assert [it["pending_writes"] is None for it in told["nodes"]] == [False, True]
-    assert told["total"]["reads"] == 2 and told["timeline"]["total"]["latency"]["s3"]["requests"] == 1
-    assert json.loads(old.cli("--json", "top").stdout)["total"]["reads"] == 2

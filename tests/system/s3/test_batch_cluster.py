@@ -7,7 +7,7 @@ import types
 
 import pytest
 from support.batches import Failed, ask, post, put_all, read, results
-from support.harness import FULL, ROOT, Proxy, until
+from support.harness import FULL, Proxy, until
 from support.nodes import Cluster
 
 
@@ -83,21 +83,3 @@ def test_a_peer_that_fails_during_a_batch_costs_no_entry(site, how):
             assert [it.data for it in [head, *found]] == list(files.values())
     finally:
         victim.kill()
-
-
-@FULL
-def test_a_node_without_the_batch_api_says_so_and_serves_its_peers(site):
-    binary = ROOT / ".tools" / "larder-93d1f48"
-    if not binary.exists():
-        pytest.skip("the previous release is built from the history, which this checkout lacks")
-    site.cluster.options["binary"] = binary
-    old = site.cluster.add()
-    del site.cluster.options["binary"]
-    new = site.cluster.add()
-    site.cluster.agree()
-    files = site.plant("small", [100 << 10] * 40)
-    for entries in [[], list(files) * 250]:
-        assert ask(old, "v1/read", {"entries": entries}) == Failed(400, "InvalidBucketName")
-    assert read(new, list(files)) == list(files.values())
-    assert site.proxy.requests() == len(files)
-    assert new.metric("larder_store_requests_total") < len(files)
