@@ -137,7 +137,7 @@ async fn metrics(State(state): SharedState) -> Result<Response, ApiError> {
     let filesystem = &state.context.filesystem;
     // Serve the counters even if the worker does not respond.
     state.scrape.refresh(filesystem.metrics(), status_document(&state.context).await.ok());
-    let text = scrape::pseudonymize_snapshots(&state.scrape.text()?, filesystem);
+    let text = scrape::pseudonymize(&state.scrape.text()?, filesystem);
     Ok(([(CONTENT_TYPE, scrape::CONTENT_TYPE)], text).into_response())
 }
 

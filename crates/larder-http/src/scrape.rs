@@ -98,34 +98,41 @@ impl MetricsExporter {
     }
 }
 
-/// Replaces each snapshot name in a `mount` label with a pseudonym, because scrapers are
-/// unauthenticated. The pseudonym is an HMAC keyed by the secret of the owner (administrator)
+/// Replaces the names of snapshots and the addresses of stores with pseudonyms, because scrapers
+/// are unauthenticated. A pseudonym is an HMAC keyed by the secret of the owner (administrator)
 /// credentials. It is therefore stable across restarts, and can't be reversed by guessing names.
-pub(crate) fn pseudonymize_snapshots(text: &str, filesystem: &Filesystem) -> String {
-    const LABEL: &str = "mount=\"";
+pub(crate) fn pseudonymize(text: &str, filesystem: &Filesystem) -> String {
     let mounts = filesystem.mounts();
     let owners = filesystem.rights().owners();
     let secret = owners.first().map_or("", |credentials| &credentials.secret_access_key);
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    let pseudonym = |name: &str| {
+        let tag = hmac::sign(&key, format!("metric label {name}").as_bytes());
+        let id = tag.as_ref().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte));
+        format!("{id:016x}")
+    };
     // Reveal only the names of current ordinary mounts. A removed snapshot is no longer a mount,
     // but its time series remain and must stay pseudonymous.
     let is_public = |name: &str| {
         mounts.iter().any(|it| it.name.as_str() == name && it.kind != StoreKind::Snapshot)
     };
-    let mut pieces = text.split(LABEL);
+    let text = replace_label(text, "mount", |name| {
+        match SnapshotName::origin_in(name).filter(|_| !is_public(name)) {
+            Some(origin) => format!("{}{}", SnapshotName::prefix(origin), pseudonym(name)),
+            None => name.to_owned(),
+        }
+    });
+    replace_label(&text, "store", pseudonym)
+}
+
+/// Replaces each value of `label` in the encoded metrics.
+fn replace_label(text: &str, label: &str, replacement: impl Fn(&str) -> String) -> String {
+    let opening = format!("{label}=\"");
+    let mut pieces = text.split(&opening);
     let mut output = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
-        let (name, rest) = piece.split_at(piece.find('"').unwrap_or_default());
-        output += LABEL;
-        match SnapshotName::origin_in(name).filter(|_| !is_public(name)) {
-            Some(origin) => {
-                let tag = hmac::sign(&key, format!("metric label {name}").as_bytes());
-                let id = tag.as_ref().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte));
-                output += &format!("{}{id:016x}", SnapshotName::prefix(origin));
-            }
-            None => output += name,
-        }
-        output += rest;
+        let (value, rest) = piece.split_at(piece.find('"').unwrap_or_default());
+        output.extend([opening.as_str(), &replacement(value), rest]);
     }
     output
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use larder_client::{
-    Filesystem,
+    Filesystem, MountRecord,
     message::{DiskReport, MountReport},
     rights::ReplicatedKeyStore,
 };
@@ -117,8 +117,8 @@ fn with_health(
 /// Removes private details from the status document, so that it can be served publicly. Rules,
 /// examples of skipped names and the paths of pending uploads and waiting requests are
 /// removed because they reveal file names. Error
-/// messages are removed because they may reveal hosts, accounts and files. Snapshots, the control
-/// socket, the cache directories and the outcome of a reload are private too.
+/// messages are removed because they may reveal hosts, accounts and files. Snapshots, the locations
+/// of stores, local paths and the outcome of a reload are private too.
 pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument {
     document.broken.clear();
     document.last_reload = None;
@@ -127,6 +127,7 @@ pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument 
         (problem.detail, problem.private_summary) = (String::new(), None);
     }
     document.mounts.retain(|mount| mount.kind != StoreKind::Snapshot);
+    document.mounts.iter_mut().for_each(hide_location);
     let is_shown = |name: &MountName| document.mounts.iter().any(|mount| mount.name == *name);
     for failure in &mut document.job_failures {
         failure.what.clear();
@@ -136,6 +137,9 @@ pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument 
         "the feed is failing; see the log".clone_into(problem);
     }
     document.faces.retain(|face| face.face != "control");
+    for face in document.faces.iter_mut().filter(|face| face.face == "fuse") {
+        face.address.clear();
+    }
     for worker in &mut document.workers {
         worker.rules.clear();
         worker.mounts.retain(|mount| is_shown(&mount.record.name));
@@ -144,6 +148,7 @@ pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument 
         }
         worker.disks.iter_mut().for_each(hide_directory);
         worker.mounts.iter_mut().for_each(hide_error_text);
+        worker.mounts.iter_mut().for_each(|mount| hide_location(&mut mount.record));
     }
     if let Some(waiting) = &mut document.waiting {
         waiting.hide_names();
@@ -153,6 +158,12 @@ pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument 
         request.hide_origin();
     }
     document
+}
+
+fn hide_location(mount: &mut MountRecord) {
+    mount.uri.clear();
+    mount.endpoint = None;
+    mount.bucket = None;
 }
 
 fn hide_directory(disk: &mut DiskReport) {

@@ -195,7 +195,7 @@ impl Overview {
             let error = stores().find_map(|(error, _)| error.as_deref());
             MountSummary {
                 name: record.display_name(),
-                uri: record.uri.clone(),
+                uri: if viewer.has_key() { record.uri.clone() } else { String::new() },
                 figures: sum.mounts.get(record.name.as_str()).copied().unwrap_or_default(),
                 error: error
                     .map(|it| if is_owner { it } else { "the last request failed" }.to_owned()),

@@ -14,8 +14,8 @@ use larder_core::{Path, StoreKind};
 pub enum Viewer {
     /// Sees statistics, and the names of nodes and mounts.
     Anonymous,
-    /// A caller with a named access key. Sees what `Anonymous` sees, plus its own activity and the
-    /// prefixes that it may list.
+    /// A caller with a named access key. Sees what `Anonymous` sees, plus the URIs of mounts, its
+    /// own activity and the prefixes that it may list.
     Named(Arc<Identity>, RequestContext),
     /// Sees everything.
     Owner,
@@ -36,6 +36,10 @@ impl Viewer {
     /// Returns whether the viewer may see everything.
     pub fn is_owner(&self) -> bool {
         matches!(self, Self::Owner)
+    }
+
+    pub(crate) fn has_key(&self) -> bool {
+        !matches!(self, Self::Anonymous)
     }
 
     /// Returns whether the viewer may list `/mount/prefix`. The store is not consulted, so a policy
