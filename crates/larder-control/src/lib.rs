@@ -12,6 +12,7 @@ mod client;
 mod feeds;
 mod health;
 mod idle;
+mod json_size;
 mod mounts;
 mod problem;
 mod requests;
@@ -31,6 +32,7 @@ pub use client::{ControlClient, ControlError, ControlResponse, JsonLines, socket
 pub use feeds::{FeedKind, FeedReport};
 pub use health::HealthProblem;
 pub use idle::IdleReport;
+pub use json_size::check_json_size;
 pub use larder_protocol::wire::{job, job_health};
 pub use mounts::{MountChangeBody, MountChangeResult, MountListing, MountOperation, MountOrigin};
 pub use problem::Problem;

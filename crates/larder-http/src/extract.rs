@@ -10,7 +10,7 @@ use axum::{
 };
 use http::request::Parts;
 use larder_client::Caller;
-use larder_control::PathBody;
+use larder_control::{PathBody, check_json_size};
 use larder_core::{Error, Path};
 use serde::de::DeserializeOwned;
 
@@ -29,8 +29,8 @@ pub(crate) struct Params<T>(pub(crate) T);
 /// The parameter `path` of a query that has no other.
 pub(crate) struct PathParam(pub(crate) Path);
 
-/// The parsed JSON body.
-pub(crate) struct JsonBody<T>(pub(crate) T);
+/// The parsed JSON body, which may have up to `VALUES_MAX` values. The route limits its length.
+pub(crate) struct JsonBody<T, const VALUES_MAX: usize = 100_000>(pub(crate) T);
 
 impl FromRequestParts<HttpContext> for Call {
     type Rejection = ExtensionRejection;
@@ -63,11 +63,17 @@ impl<S: Sync> FromRequestParts<S> for PathParam {
     }
 }
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+impl<T: DeserializeOwned, S: Send + Sync, const VALUES_MAX: usize> FromRequest<S>
+    for JsonBody<T, VALUES_MAX>
+{
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        let body = Json::from_request(request, state).await;
+        let (head, body) = request.into_parts();
+        let bytes = Bytes::from_request(Request::from_parts(head.clone(), body), state).await;
+        let bytes = bytes.map_err(|error| ApiError::malformed(error.body_text()))?;
+        check_json_size(&bytes, VALUES_MAX)?;
+        let body = Json::from_request(Request::from_parts(head, bytes.into()), state).await;
         Ok(Self(body.map_err(|error| ApiError::malformed(error.body_text()))?.0))
     }
 }

@@ -23,6 +23,8 @@ use tokio_util::either::Either;
 const CONNECTIONS_MAX: u32 = 256;
 /// Timeout for receiving request headers, including idle time between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of a request head. It may hold a session token, as at the S3 front end.
+const HEAD_MAX: usize = 32 << 10;
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long idle connections stay open after shutdown starts.
@@ -71,6 +73,7 @@ pub(crate) async fn serve<L: Listener, T: Clone + Send + Sync + 'static>(
                 let connection = http1::Builder::new()
                     .timer(TokioTimer::new())
                     .header_read_timeout(HEADER_TIMEOUT)
+                    .max_header_size(HEAD_MAX)
                     .serve_connection(TokioIo::new(io), service);
                 watcher.watch(connection).await.map_err(std::io::Error::other)
             };

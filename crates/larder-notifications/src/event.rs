@@ -4,9 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use larder_control::check_json_size;
 use larder_core::{Error, Result};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
+
+/// Maximum number of JSON values in a message. An event has about 30.
+const VALUES_MAX: usize = 250_000;
 
 /// An object that may have changed.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,9 +23,13 @@ pub(crate) struct Event {
 /// Returns the events of a message. A message that only tests the feed has none.
 pub(crate) fn parse(message: &[u8]) -> Result<Vec<Event>> {
     let invalid = || Error::invalid("the message is not an S3 event notification in JSON");
-    let mut json: Value = serde_json::from_slice(message).map_err(|_| invalid())?;
+    let read = |text: &[u8]| {
+        check_json_size(text, VALUES_MAX)?;
+        serde_json::from_slice::<Value>(text).map_err(|_| invalid())
+    };
+    let mut json = read(message)?;
     if let Some(inner) = json["Message"].as_str() {
-        json = serde_json::from_str(inner).map_err(|_| invalid())?;
+        json = read(inner.as_bytes())?;
     }
     match json["Records"].as_array() {
         Some(records) => Ok(records.iter().filter_map(|record| event(&record["s3"])).collect()),

@@ -88,6 +88,16 @@ const BUCKET_SETTINGS: &[&str] = &[
     "ReplicationConfiguration",
 ];
 
+/// Returns whether a known action applies to files, rather than to mounts or keys.
+pub(crate) fn is_for_files(action: &str) -> bool {
+    action.strip_prefix("s3:").is_some_and(|name| OBJECT_ACTIONS.contains(&name))
+}
+
+/// Returns whether a known action lists a mount, and so has a prefix.
+pub(crate) fn is_listing(action: &str) -> bool {
+    action.starts_with(LIST)
+}
+
 /// Returns every action that some request to Larder requires.
 pub fn known_actions() -> &'static [String] {
     static ALL: LazyLock<Vec<String>> = LazyLock::new(|| {

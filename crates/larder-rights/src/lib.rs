@@ -28,5 +28,5 @@ pub use identity::{AccessControl, DefaultKeys, Identity, NamedKey};
 pub use issuer::{DocumentFetcher, Issuer, IssuerSettings};
 pub use key_store::ReplicatedKeyStore;
 pub use limit::Limits;
-pub use policy::{AccessRequest, Policy, PolicyDecision, Scope};
+pub use policy::{AccessRequest, Policy, PolicyDecision, Scope, UnknownMounts};
 pub use secret::{seal, unseal};

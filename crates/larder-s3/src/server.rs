@@ -31,8 +31,11 @@ use crate::{
     state::S3State,
 };
 
-/// hyper's buffer limit: the maximum size of a request head, and of reply data queued for a slow
-/// client in addition to the current chunk. A 1,024-byte key takes 3 KiB if fully percent-encoded.
+/// Maximum size of a request head, which anybody can make a connection hold. A 1,024-byte key takes
+/// 3 KiB if fully percent-encoded, and a session token with the largest policy about 20 KiB.
+const REQUEST_HEAD_MAX: usize = 32 * 1024;
+/// hyper's buffer limit: the maximum size of reply data queued for a slow client in addition to the
+/// current chunk.
 const BUFFER_MAX: usize = 64 * 1024;
 /// How long in-flight requests may continue after shutdown starts.
 const DRAIN_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -225,6 +228,7 @@ impl S3FrontEnd {
         let idle_timeout = self.settings.idle_timeout();
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(idle_timeout).max_buf_size(BUFFER_MAX);
+        builder.max_header_size(REQUEST_HEAD_MAX);
         let dispatcher = self.dispatcher.clone();
         let clock = self.clock.clone();
         ConnectionContext { dispatcher, builder, clock, idle_timeout }

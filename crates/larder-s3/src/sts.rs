@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use http_body_util::{BodyExt, Limited};
 use larder_client::{
-    Caller, Principal,
+    Caller, MountRecord, Principal,
     rights::{
-        AccessRequest, Issuer, Policy, PolicyDecision, Scope, Transport, action, session::Session,
+        AccessRequest, Issuer, Policy, PolicyDecision, Scope, Transport, UnknownMounts, action,
+        session::Session,
     },
 };
-use larder_core::{Credentials, ErrorKind, UnixMillis};
+use larder_core::{Credentials, ErrorKind, StoreKind, UnixMillis};
 use larder_xml::XmlWriter;
 use s3s::{Body, S3Request};
 
@@ -65,13 +66,14 @@ pub(crate) async fn handle(
         "GetCallerIdentity" => identify(&caller, &signer?, &mut result),
         "AssumeRole" => {
             let own = signer?;
-            let mut session = session(state, &params, ROLE_LIFETIME)?;
+            let mut session = session(state, &params, ROLE_LIFETIME).await?;
             let parent = assume(state, &caller, own, role, &mut session)?;
             issue(&session, &parent, role, &mut result)?;
         }
         "GetSessionToken" => {
             let own = signer?;
-            let session = Session { is_user: true, ..session(state, &params, USER_LIFETIME)? };
+            let session = session(state, &params, USER_LIFETIME).await?;
+            let session = Session { is_user: true, ..session };
             permit_own_session(state, &caller, None)?;
             issue(&session, &own, role, &mut result)?;
         }
@@ -88,7 +90,8 @@ pub(crate) async fn handle(
                 })?;
             let identity = state.filesystem.rights().named_identity(role);
             let key = identity.key().ok_or_else(|| no_role(role))?;
-            issue(&session(state, &params, ROLE_LIFETIME)?, key.credentials(), role, &mut result)?;
+            let session = session(state, &params, ROLE_LIFETIME).await?;
+            issue(&session, key.credentials(), role, &mut result)?;
             tracing::info!(subject, role, "accepted a web identity token");
             result.text("SubjectFromWebIdentityToken", &subject);
         }
@@ -172,7 +175,7 @@ fn enforce(
     Ok(state.filesystem.authorizer().enforce_decision(caller, &access, decision)?)
 }
 
-fn session(
+async fn session(
     state: &S3State,
     params: &Query,
     lifetime: SessionDurations,
@@ -190,13 +193,10 @@ fn session(
     if name.len() > 64 || policy.is_some_and(|it| it.len() > POLICY_MAX) {
         return Err(invalid("RoleSessionName is limited to 64 bytes, and Policy to 8 KiB"));
     }
-    if let Some(Err(error)) = policy.map(|text| Policy::parse(text, "", "")) {
-        return Err(ErrorReply::bad_request("MalformedPolicyDocument", error.message()));
+    if let Some(policy) = policy {
+        admit_policy(state, name, policy).await?;
     }
     let now = state.filesystem.clock().now();
-    if let Some(policy) = policy {
-        log_policy_warning(state, name, policy, now);
-    }
     Ok(Session {
         name: name.to_owned(),
         issued: Some(now),
@@ -206,18 +206,33 @@ fn session(
     })
 }
 
-/// Logs the first mistake in a session policy, because an STS response has no place for warnings.
-/// A catalog may send the same policy for every query, so at most one a minute is logged.
-fn log_policy_warning(state: &S3State, session: &str, policy: &str, now: UnixMillis) {
+/// Fails unless a session policy is admitted. Logs its first harmless mistake, because an STS
+/// response has no place for warnings. A catalog may send the same policy for every query, so at
+/// most one a minute is logged.
+async fn admit_policy(state: &S3State, session: &str, policy: &str) -> Result<(), ErrorReply> {
     static LAST_MINUTE: AtomicI64 = AtomicI64::new(0);
-    let minute = now.0 / 60_000;
-    let mounts = state.filesystem.mounts();
-    let mounts: Vec<_> = mounts.iter().map(|it| it.name.as_str()).collect();
+    let filesystem = &state.filesystem;
+    let unknown = Policy::mounts_to_discover(policy, &public_names(&filesystem.mounts()));
+    for name in unknown {
+        // A name that can't be looked up is refused below.
+        let _ = filesystem.discover(&name).await;
+    }
+    let mounts = filesystem.mounts();
+    let mounts = public_names(&mounts);
+    Policy::admit(policy, "", &mounts, UnknownMounts::Refuse)
+        .map_err(|error| ErrorReply::bad_request("MalformedPolicyDocument", error.message()))?;
+    let minute = filesystem.clock().now().0 / 60_000;
     if let Some(warning) = Policy::warnings(policy, "", &mounts).first()
         && LAST_MINUTE.swap(minute, Ordering::Relaxed) != minute
     {
         tracing::warn!(session, warning, "a part of a session policy has no effect");
     }
+    Ok(())
+}
+
+/// Returns the names that an error may suggest to any key, which those of snapshots are not.
+fn public_names(mounts: &[MountRecord]) -> Vec<&str> {
+    mounts.iter().filter(|it| it.kind != StoreKind::Snapshot).map(|it| it.name.as_str()).collect()
 }
 
 fn issue(

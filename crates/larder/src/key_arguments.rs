@@ -54,6 +54,10 @@ pub(crate) enum KeysCommand {
         /// Show which keys would be added, updated and removed, without changing anything.
         #[arg(long, short = 'n')]
         dry_run: bool,
+        /// Accept a Deny that names a mount which this node does not have, such as one that comes
+        /// later.
+        #[arg(long)]
+        allow_unknown_mounts: bool,
     },
 }
 
@@ -66,6 +70,10 @@ pub(crate) struct KeyArgs {
     /// authorization to their store.
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
+    /// Accept a Deny that names a mount which this node does not have, such as one that comes
+    /// later.
+    #[arg(long)]
+    pub(crate) allow_unknown_mounts: bool,
     /// Allow reading and listing below this directory. May be repeated. Replaces the policy.
     #[arg(long, value_name = "PATH", conflicts_with = "policy")]
     pub(crate) read: Vec<String>,

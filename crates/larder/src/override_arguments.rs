@@ -49,7 +49,8 @@ pub(crate) struct Overrides {
     /// Forget a node that has been silent for this long, such as 1h, as under an autoscaler.
     #[arg(long, value_name = "TIME", help_heading = OVERRIDES)]
     pub(crate) expire_after: Option<String>,
-    /// File containing the cluster's shared secret.
+    /// File containing the cluster's shared secret. On a loopback address, the default is a key
+    /// that Larder generates for this user.
     #[arg(long, value_name = "FILE", env = "LARDER_CLUSTER_KEY", help_heading = OVERRIDES)]
     pub(crate) cluster_key: Option<PathBuf>,
     /// Declare that all nodes see the same files in this mount, even though its directory or

@@ -33,6 +33,9 @@ use crate::{
 
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
+/// Maximum number of JSON values in the request for a job, nearly all of them names of files.
+const JOB_VALUES_MAX: usize = 25_000_000;
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JobQuery {
@@ -67,7 +70,7 @@ async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<Vec<Job
     Ok(Json(reports))
 }
 
-async fn start(call: Call, JsonBody(body): JsonBody<JobBody>) -> JsonReply<JobReport> {
+async fn start(call: Call, JsonBody(body): JsonBody<JobBody, JOB_VALUES_MAX>) -> JsonReply<JobReport> {
     let JobBody { work, seen, names_files, options, files, has_full_paths, trusts_history } = body;
     call.audit.set("work", work.to_string());
     if let Some(seen) = seen

@@ -10,14 +10,14 @@ use axum::{
     routing::{get, post},
 };
 use larder_client::{
-    Caller, FrontEndKind, Principal,
+    Caller, Filesystem, FrontEndKind, MountRecord, Principal,
     rights::{
-        AccessRequest, PolicyDecision, Scope, Transport, action,
+        AccessRequest, Policy, PolicyDecision, Scope, Transport, action,
         key_store::{ForgottenNode, KeyChange, KeyChangeResult, KeyReport, PurgeReceipt},
     },
 };
 use larder_control::PathBody;
-use larder_core::{Error, Path};
+use larder_core::{Error, Path, Result};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -29,6 +29,8 @@ use crate::{
 
 /// Maximum body size of one request for key changes, in bytes.
 const CHANGES_MAX: usize = 64 << 20;
+/// Maximum number of JSON values in that body, which suffices for the most changes allowed.
+const CHANGE_VALUES_MAX: usize = 500_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,14 +60,13 @@ async fn keys(call: Call) -> Json<Vec<KeyReport>> {
 
 async fn change(
     call: Call,
-    JsonBody(changes): JsonBody<Vec<KeyChange>>,
+    JsonBody(changes): JsonBody<Vec<KeyChange>, CHANGE_VALUES_MAX>,
 ) -> JsonReply<KeyChangeResult> {
     let Call { context, audit, .. } = call;
+    KeyChange::check_count(&changes)?;
     let requested = changes.iter().map(|it| json!({ "name": it.name, "verb": it.verb }));
     audit.set("keys", requested.collect::<Vec<_>>());
-    let mounts = context.filesystem.mounts();
-    let mounts: Vec<_> = mounts.iter().map(|it| it.name.as_str()).collect();
-    let warnings = changes.iter().flat_map(|it| it.policy_warnings(&mounts)).collect();
+    let warnings = admit_policies(&context.filesystem, &changes).await?;
     let changed = KeyChangeResult { warnings, ..context.key_store.change(changes).await? };
     let access_keys = changed.keys.iter().map(|it| (it.name.clone(), json!(*it.access_key_id)));
     audit.set("access_keys", access_keys.collect::<serde_json::Map<_, _>>());
@@ -76,6 +77,26 @@ async fn change(
         audit.fail(&Error::unavailable(format!("unconfirmed: {}", changed.unconfirmed.join("; "))));
     }
     Ok(Json(changed))
+}
+
+/// Fails if a new policy is refused. Returns the warnings about those that are not.
+async fn admit_policies(filesystem: &Filesystem, changes: &[KeyChange]) -> Result<Vec<String>> {
+    fn names(mounts: &[MountRecord]) -> Vec<&str> {
+        mounts.iter().map(|it| it.name.as_str()).collect()
+    }
+    let mut warnings = Vec::new();
+    for change in changes {
+        let Some(policy) = &change.policy else { continue };
+        let unknown = Policy::mounts_to_discover(policy, &names(&filesystem.mounts()));
+        for name in unknown.iter().filter(|_| !change.allow_unknown_mounts) {
+            // A name that can't be looked up is refused below.
+            let _ = filesystem.discover(name).await;
+        }
+        let mounts = filesystem.mounts();
+        change.admit_policy(&names(&mounts))?;
+        warnings.extend(change.policy_warnings(&names(&mounts)));
+    }
+    Ok(warnings)
 }
 
 async fn purge(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<PurgeReceipt> {

@@ -15,12 +15,18 @@ use super::{
     KeyRecord, MAP, ReplicatedKeyStore, cache_quotas,
     record::{KeyRecords, next_entry},
 };
-use crate::{AccessControl, Limits, Policy, secret::generate_credentials, session::parent_of};
+use crate::{
+    AccessControl, Limits, Policy, UnknownMounts, secret::generate_credentials, session::parent_of,
+};
 
 /// The entries that a batch of changes has made, by key name.
 type Entries = BTreeMap<String, Arc<Entry>>;
 
 const KEYS_MAX: usize = 20_000;
+/// The maximum number of changes in one call: enough to replace all keys.
+const CHANGES_MAX: usize = 2 * KEYS_MAX;
+/// The maximum number of changes to one key in one call. Each copies the key's policy.
+const CHANGES_PER_KEY_MAX: usize = 4;
 /// The maximum number of keys with a cache quota; the page store supports only a limited number of
 /// classes.
 const QUOTAS_MAX: usize = 100;
@@ -67,6 +73,9 @@ pub struct KeyChange {
     /// See [`Limits::is_share`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_share: bool,
+    /// Whether the policy may restrict mounts that this node does not have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unknown_mounts: bool,
 }
 
 /// A key's details, for display.
@@ -112,7 +121,8 @@ impl ReplicatedKeyStore {
         entries.iter().filter_map(|(name, entry)| report(name, entry, false)).collect()
     }
 
-    /// Applies key changes and pushes them to all nodes.
+    /// Applies key changes and pushes them to all nodes. The caller, who knows the mounts, has
+    /// passed them to [`KeyChange::admit_policy`].
     ///
     /// # Errors
     /// The error of the first invalid change. In that case nothing is changed.
@@ -169,6 +179,31 @@ impl ReplicatedKeyStore {
 }
 
 impl KeyChange {
+    /// Fails with `Invalid` if `changes` are more than one call may make.
+    pub fn check_count(changes: &[Self]) -> Result<()> {
+        if changes.len() > CHANGES_MAX {
+            return Err(Error::invalid(format!(
+                "at most {CHANGES_MAX} key changes are allowed in one request; split it"
+            )));
+        }
+        let mut names: Vec<_> = changes.iter().map(|it| &it.name).collect();
+        names.sort_unstable();
+        if names.chunk_by(PartialEq::eq).any(|same| same.len() > CHANGES_PER_KEY_MAX) {
+            return Err(Error::invalid(format!(
+                "one request may change a key at most {CHANGES_PER_KEY_MAX} times; merge them"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails with `Invalid` unless the new policy is [admitted](Policy::admit).
+    pub fn admit_policy(&self, mounts: &[&str]) -> Result<()> {
+        let Some(text) = &self.policy else { return Ok(()) };
+        let unknown =
+            if self.allow_unknown_mounts { UnknownMounts::Allow } else { UnknownMounts::Refuse };
+        Policy::admit(text, &self.name, mounts, unknown).map_err(|error| error.context(&self.name))
+    }
+
     /// Returns the [warnings](Policy::warnings) about the new policy, each with the key's name.
     pub fn policy_warnings(&self, mounts: &[&str]) -> Vec<String> {
         let warnings = self.policy.iter().flat_map(|it| Policy::warnings(it, &self.name, mounts));

@@ -255,6 +255,29 @@ impl PolicyCondition {
         }
     }
 
+    /// Returns whether the condition of a Deny holds for any request with this action.
+    pub(super) fn can_deny(&self, action: &str) -> bool {
+        let is_listing = action::is_listing(action);
+        let scope = if is_listing { Scope::Listing(None, None) } else { Scope::Mount };
+        let mount = "";
+        let has_key = match self.key {
+            ConditionKey::Prefix | ConditionKey::Delimiter => is_listing,
+            ConditionKey::Header(_)
+            | ConditionKey::Request(_)
+            | ConditionKey::Tag(_)
+            | ConditionKey::TagKeys => self.key.applies_to(&AccessRequest { action, mount, scope }),
+            _ => true,
+        };
+        has_key || self.holds_for(None, false)
+    }
+
+    pub(super) fn patterns(&self) -> &[Pattern] {
+        match &self.test {
+            ConditionTest::Text(patterns) | ConditionTest::TextIgnoringCase(patterns) => patterns,
+            _ => &[],
+        }
+    }
+
     pub(super) fn depends_on_time(&self) -> bool {
         matches!(self.key, ConditionKey::CurrentTime)
     }

@@ -2,19 +2,22 @@
 //! Policies in IAM's JSON format. A Deny overrides an Allow, and anything not allowed is denied.
 //!
 //! `parse` reads a document, `condition` tests the request's context, and `visibility` determines
-//! which directories and names are visible under a policy. `warnings` finds likely mistakes.
+//! which directories and names are visible under a policy. `mistakes` finds the parts that match
+//! nothing, and `admission` decides whether a new policy is accepted.
 //!
 //! Source: AWS IAM User Guide, "Policy evaluation logic". Where Larder differs it is stricter;
 //! docs/rights.md lists the differences.
 
+mod admission;
 mod condition;
+mod mistakes;
 mod parse;
 mod pattern;
 mod visibility;
-mod warnings;
 
 use std::sync::Arc;
 
+pub use admission::UnknownMounts;
 use condition::PolicyCondition;
 use larder_core::UnixMillis;
 pub(crate) use pattern::Pattern;

@@ -42,7 +42,7 @@ pub(super) struct JsonNode<'a> {
 #[derive(Default)]
 pub(super) struct ArnTarget {
     pub(super) resource: Option<Pattern>,
-    role: Option<Pattern>,
+    pub(super) role: Option<Pattern>,
 }
 
 impl Policy {
@@ -147,7 +147,7 @@ impl<'a> JsonNode<'a> {
         Ok((resources, roles))
     }
 
-    fn conditions(&self, user: &str) -> Result<Vec<PolicyCondition>> {
+    pub(super) fn conditions(&self, user: &str) -> Result<Vec<PolicyCondition>> {
         let mut conditions = Vec::new();
         for (operator, keys) in self.field("Condition").map_or(Ok(Vec::new()), |it| it.fields())? {
             for (key, at) in keys.fields()? {
@@ -222,8 +222,7 @@ impl<'a> JsonNode<'a> {
     }
 }
 
-/// Parses an action pattern. Unknown actions are accepted and match nothing, because data catalogs
-/// generate policies that their users can't edit.
+/// Parses an action pattern. An unknown action matches nothing; `mistakes` reports it.
 pub(super) fn action(text: &str) -> Result<Option<Pattern>, String> {
     if text != "*" && (!text.contains(':') || text.contains(char::is_whitespace)) {
         return Err("expected an action such as s3:GetObject".to_owned());

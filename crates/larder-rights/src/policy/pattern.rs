@@ -20,6 +20,15 @@ enum PatternToken {
     Any,
 }
 
+/// A part of a pattern that lies between two `*`, and so may be anywhere in a text.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Search {
+    /// It is found in one pass over the text.
+    Literal,
+    /// It has a `?`, and so may take a pass for each of its characters.
+    WithWildcards { characters: usize },
+}
+
 impl Pattern {
     /// Parses a pattern. If `wildcards` is false, `*` and `?` are literals.
     ///
@@ -65,14 +74,17 @@ impl Pattern {
     }
 
     pub(crate) fn matches(&self, text: &str) -> bool {
-        text.strip_prefix(&self.start).is_some_and(|rest| matches(&self.rest, rest.chars()))
+        text.strip_prefix(&self.start).is_some_and(|rest| matches(&self.rest, rest))
     }
 
     /// Matches ignoring ASCII case. The pattern must be lowercase.
     pub(crate) fn matches_any_case(&self, text: &str) -> bool {
         text.split_at_checked(self.start.len()).is_some_and(|(start, rest)| {
-            let rest = rest.chars().map(|character| character.to_ascii_lowercase());
-            start.eq_ignore_ascii_case(&self.start) && matches(&self.rest, rest)
+            start.eq_ignore_ascii_case(&self.start)
+                && match self.rest[..] {
+                    [] | [PatternToken::Any] => matches(&self.rest, rest),
+                    _ => matches(&self.rest, &rest.to_ascii_lowercase()),
+                }
         })
     }
 
@@ -83,8 +95,7 @@ impl Pattern {
 
     /// Returns whether the pattern matches at least one text that starts with `start`.
     pub(crate) fn matches_some_from(&self, start: &str) -> bool {
-        let mut tokens =
-            self.start.chars().map(PatternToken::Literal).chain(self.rest.iter().copied());
+        let mut tokens = self.tokens();
         for character in start.chars() {
             match tokens.next() {
                 Some(PatternToken::Any) => return true,
@@ -95,14 +106,46 @@ impl Pattern {
         true
     }
 
+    /// Returns whether a resource pattern can match the name of a mount, which has no slash.
+    pub(super) fn may_match_a_mount(&self) -> bool {
+        self.tokens().all(|it| it != PatternToken::Literal('/'))
+    }
+
+    /// Returns whether a resource pattern can match the name of a file: a mount, a slash and a key.
+    pub(super) fn may_match_a_file(&self) -> bool {
+        self.rest.contains(&PatternToken::Any)
+            || self.tokens().skip_while(|it| *it != PatternToken::Literal('/')).count() > 1
+    }
+
+    /// Returns the mount that a resource pattern names without a wildcard.
+    pub(super) fn literal_mount(&self) -> Option<&str> {
+        let before_slash = self.start.split_once('/').map(|(mount, _)| mount);
+        before_slash.or(self.rest.is_empty().then_some(&self.start))
+    }
+
+    /// Returns what matching this pattern has to search for. All other work is one pass over it.
+    pub(super) fn searches(&self) -> impl Iterator<Item = Search> {
+        let mut parts = self.rest.split(|it| *it == PatternToken::Any).skip(1).collect::<Vec<_>>();
+        parts.pop();
+        parts.into_iter().filter(|part| !part.is_empty()).map(|part| {
+            match part.contains(&PatternToken::One) {
+                true => Search::WithWildcards { characters: part.len() },
+                false => Search::Literal,
+            }
+        })
+    }
+
+    fn tokens(&self) -> impl Iterator<Item = PatternToken> {
+        self.start.chars().map(PatternToken::Literal).chain(self.rest.iter().copied())
+    }
+
     /// Returns an example string that matches the pattern and starts with `start`, if one exists. A
     /// trailing `*` expands to nothing.
     pub(super) fn example_from(&self, start: &str) -> Option<String> {
         if !self.matches_some_from(start) {
             return None;
         }
-        let tokens = self.start.chars().map(PatternToken::Literal).chain(self.rest.iter().copied());
-        let tokens: Vec<_> = tokens.collect();
+        let tokens: Vec<_> = self.tokens().collect();
         let star = tokens.iter().position(|it| *it == PatternToken::Any).unwrap_or(tokens.len());
         let rest = &tokens[star.min(start.chars().count())..];
         let characters =
@@ -131,30 +174,36 @@ impl PatternToken {
     fn accepts(self, character: char) -> bool {
         self == Self::One || self == Self::Literal(character)
     }
+
+    fn literal(&self) -> Option<char> {
+        if let Self::Literal(character) = self { Some(*character) } else { None }
+    }
 }
 
-/// Matches `text` against a wildcard pattern. Backtracks only to the last `*`, so it runs in
-/// O(pattern length × text length).
-fn matches(mut tokens: &[PatternToken], mut text: impl Iterator<Item = char> + Clone) -> bool {
-    let mut last_star = None;
-    loop {
-        match tokens {
-            [PatternToken::Any] => return true,
-            [PatternToken::Any, rest @ ..] => {
-                (tokens, last_star) = (rest, Some((rest, text.clone())))
-            }
-            _ => match (tokens, text.next(), &mut last_star) {
-                (_, None, _) => return tokens.is_empty(),
-                ([token, rest @ ..], Some(character), _) if token.accepts(character) => {
-                    tokens = rest
-                }
-                (_, _, None) => return false,
-                (_, _, Some((remainder, from))) => {
-                    from.next();
-                    (tokens, text) = (*remainder, from.clone());
-                }
-            },
-        }
+/// Matches `text` against a wildcard pattern. The parts before the first `*` and after the last
+/// have fixed positions. For each part in between, its first occurrence is as good as any later
+/// one, so nothing is tried twice.
+fn matches(tokens: &[PatternToken], text: &str) -> bool {
+    let mut parts = tokens.split(|it| *it == PatternToken::Any);
+    let Some(text) = strip_start(parts.next().unwrap_or_default(), text) else { return false };
+    let Some(last) = parts.next_back() else { return text.is_empty() };
+    let mut characters = text.chars();
+    last.iter().rev().all(|token| characters.next_back().is_some_and(|it| token.accepts(it)))
+        && parts.try_fold(characters.as_str(), |text, part| skip_past(part, text)).is_some()
+}
+
+/// Returns what follows `part`, if `text` starts with it.
+fn strip_start<'a>(part: &[PatternToken], text: &'a str) -> Option<&'a str> {
+    let mut characters = text.chars();
+    let is_match = part.iter().all(|token| characters.next().is_some_and(|it| token.accepts(it)));
+    is_match.then_some(characters.as_str())
+}
+
+/// Returns what follows the first occurrence of `part` in `text`.
+fn skip_past<'a>(part: &[PatternToken], text: &'a str) -> Option<&'a str> {
+    match part.iter().map(PatternToken::literal).collect::<Option<String>>() {
+        Some(literal) => text.split_once(&literal).map(|(_, rest)| rest),
+        None => text.char_indices().find_map(|(at, _)| strip_start(part, &text[at..])),
     }
 }
 
@@ -180,7 +229,7 @@ mod tests {
         })]
         #[test]
         fn agrees_with_the_reference_matcher(
-            source in "[aü*?]{0,6}", start in "[aü]{0,3}", end in "[aü]{0,3}"
+            source in "[aü*?]{0,8}", start in "[aü]{0,3}", end in "[aü]{0,4}"
         ) {
             let characters = |text: &str| text.chars().collect::<Vec<_>>();
             let pattern = Pattern::parse(&source, "", true).unwrap().unwrap();

@@ -57,9 +57,11 @@ pub(super) async fn run(state: &Path, command: KeysCommand, format: Format) -> C
             let credentials = read_credentials(credentials)?;
             vec![KeyChange { keep_s, credentials, ..change(name, KeyOperation::Rotate) }]
         }
-        KeysCommand::Apply { directory, prune, dry_run } => {
-            let changes = changes_from_directory(&directory, &known().await?, prune)?;
+        KeysCommand::Apply { directory, prune, dry_run, allow_unknown_mounts } => {
+            let mut changes = changes_from_directory(&directory, &known().await?, prune)?;
+            changes.iter_mut().for_each(|it| it.allow_unknown_mounts = allow_unknown_mounts);
             if dry_run {
+                admit_policies(state, &changes).await?;
                 warn_of_policies(state, &changes).await;
                 return print_dry_run(&changes, format);
             }
@@ -101,6 +103,14 @@ pub(super) async fn run(state: &Path, command: KeysCommand, format: Format) -> C
     Err(CliError::failed(format!("{PARTLY_APPLIED}; {nodes}")))
 }
 
+/// Fails for a dry run where the server would refuse the changes.
+async fn admit_policies(state: &Path, changes: &[KeyChange]) -> CliResult {
+    let mounts = server::get::<Vec<MountListing>>(state, "/v1/mounts", &[]).await?;
+    let mounts: Vec<_> = mounts.iter().map(|it| &*it.name).collect();
+    KeyChange::check_count(changes)?;
+    Ok(changes.iter().try_for_each(|it| it.admit_policy(&mounts))?)
+}
+
 /// Checks the policies here rather than on the server, which sees neither a dry run nor `show`.
 async fn warn_of_policies(state: &Path, changes: &[KeyChange]) {
     let mounts = server::get::<Vec<MountListing>>(state, "/v1/mounts", &[]).await;
@@ -132,6 +142,7 @@ fn change_from_args(key: KeyArgs, verb: KeyOperation) -> Result<KeyChange> {
         bytes_per_second: key.bytes_per_second.map(|rate| rate.0),
         cache_bytes: key.cache.or(key.share).map(|size| size.0),
         is_share: key.share.is_some(),
+        allow_unknown_mounts: key.allow_unknown_mounts,
         ..change(key.name, verb)
     })
 }
@@ -204,13 +215,8 @@ fn changes_from_directory(
     Ok(changes)
 }
 
-/// Validates the policies and prints the changes that would be made.
+/// Prints the changes that would be made.
 fn print_dry_run(changes: &[KeyChange], format: Format) -> CliResult {
-    for KeyChange { name, policy, .. } in changes {
-        if let Some(text) = policy {
-            Policy::parse(text, name, name).map_err(|error| error.context(name))?;
-        }
-    }
     changes.iter().try_for_each(|KeyChange { name, verb, .. }| {
         let word = match verb {
             KeyOperation::Add => "add",

@@ -14,12 +14,16 @@ use super::{
     settings::Config,
 };
 
+/// Maximum number of tables of one kind, such as `[[mount]]`.
+const TABLES_MAX: usize = 1_000;
+
 impl ConfigLayers {
     /// Applies `text`, the content of `path`, on top of the current values.
     ///
     /// Fails with `Invalid`, with one line for each error in the text.
     pub(crate) fn apply_text(&mut self, path: &Path, text: &str) -> Result<()> {
-        let mut reader = ConfigReader { path, text, problems: Vec::new() };
+        let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
+        let mut reader = ConfigReader { path, line_ends, problems: Vec::new() };
         let parsed = DeTable::parse(text).and_then(|spans| Ok((spans, toml::from_str(text)?)));
         let (spans, values) = match parsed {
             Ok(parsed) => parsed,
@@ -42,7 +46,8 @@ impl ConfigLayers {
 
 struct ConfigReader<'a> {
     path: &'a Path,
-    text: &'a str,
+    /// The offset of each newline in the text.
+    line_ends: Vec<usize>,
     /// Line numbers and error messages.
     problems: Vec<(usize, String)>,
 }
@@ -86,6 +91,14 @@ impl ConfigReader<'_> {
         spans: &toml::de::DeArray<'_>,
         values: &[Value],
     ) {
+        if let Some(excess) = spans.get(TABLES_MAX) {
+            let header = table_header(section);
+            let message = format!(
+                "too many {header}: {} given, at most {TABLES_MAX} of any table",
+                spans.len()
+            );
+            return self.report(excess.span().start, &message);
+        }
         for (span, value) in spans.iter().zip(values) {
             let (DeValue::Table(spans), Value::Table(values)) = (span.get_ref(), value) else {
                 let brackets = table_header(section);
@@ -173,8 +186,7 @@ impl ConfigReader<'_> {
     }
 
     fn line(&self, at: usize) -> usize {
-        let before = self.text.as_bytes().get(..at).unwrap_or_default();
-        before.iter().filter(|byte| **byte == b'\n').count() + 1
+        self.line_ends.partition_point(|end| *end < at) + 1
     }
 }
 
