@@ -9,6 +9,7 @@ use larder_protocol::member::{Member, WorkerId};
 
 use crate::{
     members::{Membership, PeerState, RING_GRACE_PERIOD},
+    protocol::Refusal,
     roster::{Roster, RosterRecord},
     wire::NodeInfo,
 };
@@ -19,6 +20,15 @@ const PROBES_ALONE_MAX: usize = 64;
 const PROBES_MAX: usize = 16;
 /// How long a node is presumed alive after it sent a hello or a peer reported it as reachable.
 const LIVENESS_AGE_MAX: Duration = Duration::from_secs(10);
+/// How long the refusal of a node that is no member is remembered. Seeds are tried more often.
+const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The last refusal of the process at an address.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RefusedAddress {
+    pub(crate) refusal: Refusal,
+    at: Duration,
+}
 
 impl Membership {
     /// Creates the state at startup from the persisted roster, which is `None` if it was
@@ -88,13 +98,14 @@ impl Membership {
         absent.map(|record| record.address.clone()).collect()
     }
 
-    /// Records whether the process at a member's address uses a different cluster key.
-    pub(crate) fn set_key_mismatch(&mut self, address: &str, is_mismatch: bool) {
-        if is_mismatch && self.is_on_roster(address) {
-            self.key_mismatches.insert(address.to_owned());
-        } else {
-            self.key_mismatches.remove(address);
-        }
+    /// Records whether the last heartbeat to `address` has ended in a refusal.
+    pub(crate) fn set_refusal(&mut self, address: &str, refusal: Option<Refusal>, now: Duration) {
+        match refusal {
+            Some(refusal) => {
+                self.refused.insert(address.to_owned(), RefusedAddress { refusal, at: now })
+            }
+            None => self.refused.remove(address),
+        };
     }
 
     pub(crate) fn is_on_roster(&self, address: &str) -> bool {
@@ -107,6 +118,11 @@ impl Membership {
         let direct =
             self.peers.get(&id).and_then(|other| other.answered_at.max(other.contacted_at));
         (direct, self.reported.get(&id).copied())
+    }
+
+    /// Writes this node's own tombstone, which tells its next start that it may run alone.
+    pub(crate) fn record_own_leave(&mut self) {
+        self.roster.observe(&self.me, self.about.instance, self.about.now);
     }
 
     /// Writes a tombstone for a node.
@@ -150,7 +166,9 @@ impl Membership {
         }
         self.reported.retain(|_, at| now.saturating_sub(*at) <= LIVENESS_AGE_MAX);
         let roster = &self.roster;
-        self.key_mismatches
-            .retain(|address| roster.records().any(|record| record.address == *address));
+        self.refused.retain(|address, refused| {
+            now.saturating_sub(refused.at) <= REFUSAL_AGE_MAX
+                || roster.records().any(|it| it.is_member() && it.address == *address)
+        });
     }
 }

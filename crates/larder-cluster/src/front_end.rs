@@ -41,13 +41,15 @@ use crate::{
     key::ClusterKey,
     nodes::Cluster,
     piece_server::PieceServer,
+    protocol::{PROTOCOL, Refusal, request_purpose},
     response::{Body, error_response, json_response, parse, status_code},
     sendfile::{SendfileQueue, SendfileStream},
     timing,
     tls::ClusterTls,
     wire::{
         ASK, BATCH, BODY_PROOF, HELLO, Hello, JOB_FILES, JOBS, LOCKS, MOUNT_CHANGE, MOUNTS,
-        MountSource, PIECE, PROOF, READERS, REGISTER, REPLICATE, REQUEST_MAX, UPLOADS, VIEW,
+        MountSource, PIECE, PROOF, PROTOCOL_NUMBER, READERS, REGISTER, REPLICATE, REQUEST_MAX,
+        UPLOADS, VIEW, number_in,
     },
 };
 
@@ -60,8 +62,13 @@ const CONNECTIONS_MAX: u64 = 16_384;
 const BACKLOG: i32 = 4_096;
 /// Timeout for the TLS handshake.
 const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Idle timeout of a connection.
+/// Idle timeout of a connection, and the time limit for receiving a request's body.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Maximum size of a request head, which is read before its sender is authenticated.
+const HEAD_MAX: usize = 8 << 10;
+/// How much encrypted data a connection may queue. A whole frame fits, so that it is cut into full
+/// records and sent with one system call.
+const TLS_SEND_BUFFER: usize = 272 << 10;
 
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
@@ -206,10 +213,14 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
         threads.spawn(async move {
             let Ok(stream) = stream.and_then(TcpStream::from_std) else { return };
             let mut builder = http1::Builder::new();
-            builder.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
+            builder
+                .timer(TokioTimer::new())
+                .header_read_timeout(IDLE_MAX)
+                .max_header_size(HEAD_MAX);
             let ended = match is_tls(&stream).await {
                 Some(true) => match timeout(HANDSHAKE_WAIT_MAX, tls.accept(stream)).await {
-                    Ok(Ok(stream)) => {
+                    Ok(Ok(mut stream)) => {
+                        stream.get_mut().1.set_buffer_limit(Some(TLS_SEND_BUFFER));
                         let connection =
                             builder.serve_connection(TokioIo::new(stream), service(None));
                         watcher.watch(connection).await
@@ -247,6 +258,24 @@ impl PeerServer {
         request: Request<Incoming>,
         sendfile: Option<SendfileQueue>,
     ) -> Response<Body> {
+        let mut response = match number_in(request.headers(), PROTOCOL_NUMBER) {
+            Some(PROTOCOL) => self.authenticate_and_answer(request, sendfile).await,
+            other => {
+                let why = Refusal::Protocol(other);
+                let message =
+                    format!("this port only serves Larder nodes, and refuses yours: {why}");
+                error_response(StatusCode::FORBIDDEN, &message)
+            }
+        };
+        response.headers_mut().insert(PROTOCOL_NUMBER, PROTOCOL.into());
+        response
+    }
+
+    async fn authenticate_and_answer(
+        &self,
+        request: Request<Incoming>,
+        sendfile: Option<SendfileQueue>,
+    ) -> Response<Body> {
         let proof = request.headers().get(PROOF).and_then(|proof| proof.to_str().ok());
         let proof = proof.unwrap_or_default().to_owned();
         let path = request.uri().path().to_owned();
@@ -274,14 +303,15 @@ impl PeerServer {
             );
         }
         let (head, body) = request.into_parts();
-        let Ok(body) = Limited::new(body, REQUEST_MAX).collect().await else {
+        let Ok(Ok(body)) = timeout(IDLE_MAX, Limited::new(body, REQUEST_MAX).collect()).await
+        else {
             return error_response(
                 StatusCode::BAD_REQUEST,
                 "request body is incomplete or too large",
             );
         };
         let body = body.to_bytes();
-        if !self.key.verify(&path, &body, &proof) {
+        if !self.key.verify(&request_purpose(&path), &body, &proof) {
             return error_response(StatusCode::FORBIDDEN, "this node has a different cluster key");
         }
         let reply_proof = self.key.sign("reply", proof.as_bytes());

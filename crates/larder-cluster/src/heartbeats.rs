@@ -17,6 +17,7 @@ use crate::{
     failure_detector::{self, PROBE_DELAY},
     http_client::is_refused,
     nodes::Cluster,
+    protocol::Refusal,
     wire::{HELLO, Hello, NodeInfo},
 };
 
@@ -95,8 +96,8 @@ impl Cluster {
         if response.as_ref().is_err_and(|error| is_refused(error)) {
             self.members_mut().mark_twin_stopped(address);
         }
-        let is_mismatch = response.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied);
-        self.members_mut().set_key_mismatch(address, is_mismatch);
+        let refusal = response.as_ref().err().and_then(Refusal::of);
+        self.members_mut().set_refusal(address, refusal, self.settings.clock.elapsed());
         match &response {
             Ok(()) => self.has_warned.store(false, Ordering::Relaxed),
             Err(error) if error.kind() == ErrorKind::Exhausted => {}

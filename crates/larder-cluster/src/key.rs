@@ -3,8 +3,7 @@
 //!
 //! A request carries an HMAC of its body (the *proof*), and the reply carries an HMAC of that
 //! proof. Neither can be forged without the key, so a node without the key is neither served nor
-//! trusted. An eavesdropper can still replay a request. A replay returns data already seen on the
-//! wire, or repeats a cache load or eviction. Enable TLS where that matters.
+//! trusted. If TLS is turned off, an eavesdropper can still replay a request.
 
 use std::{fs, path::Path};
 
@@ -14,6 +13,8 @@ use ring::hmac::{self, HMAC_SHA256};
 /// A shorter key could be guessed.
 const KEY_LENGTH_MIN: usize = 16;
 const KEY_LENGTH_MAX: u64 = 4096;
+/// How a key that Larder has generated for a user begins.
+pub(crate) const GENERATED_PREFIX: &str = "generated-by-larder-";
 
 /// The secret shared by all nodes of a cluster.
 #[derive(Clone, derive_more::Debug)]
@@ -43,14 +44,10 @@ impl ClusterKey {
         Ok(Self(key.to_owned()))
     }
 
-    /// Returns the well-known key used when none is configured. Such nodes only listen locally.
-    pub fn none() -> Self {
-        Self(b"this machine only".to_vec())
-    }
-
-    /// Returns whether this is a real secret, rather than [`ClusterKey::none`].
-    pub fn is_secret(&self) -> bool {
-        self.0 != Self::none().0
+    /// Returns whether this key comes from [`ClusterKey::of_user`]. All nodes of a cluster agree on
+    /// that, wherever each has read the key.
+    pub fn is_generated(&self) -> bool {
+        self.0.starts_with(GENERATED_PREFIX.as_bytes())
     }
 
     /// Derives a shared secret for `purpose`. The cluster key cannot be recovered from it.

@@ -9,14 +9,15 @@
 //! On a cache miss a node requests the piece from its owner, which fetches it once for the whole
 //! cluster ([`PeerFrontEnd`] serves these requests). The protocol is a few HTTP/1.1 routes
 //! (`wire`). Every request and reply is authenticated with the cluster key ([`ClusterKey`]), and
-//! every frame of file data carries a checksum (`frame`). Traffic can optionally be encrypted
-//! (`tls`).
+//! every frame of file data carries a checksum (`frame`). Traffic is encrypted by default
+//! (`tls`). Nodes with different protocol numbers refuse each other (`protocol`).
 //!
 //! This crate neither validates versions nor caches data. The workers on both sides do that. It
 //! carries statistics and multipart uploads as opaque messages ([`DelegatedRoutes`]).
 
 mod absent;
 mod batch;
+mod buffered_socket;
 mod congestion;
 mod connection_threads;
 mod dedicated_runtime;
@@ -39,6 +40,7 @@ mod mounts;
 mod nodes;
 mod piece_server;
 mod piece_stream;
+mod protocol;
 mod replication;
 mod report;
 mod response;
@@ -52,6 +54,7 @@ mod timing;
 mod tls;
 mod twins;
 mod uploads;
+mod user_key;
 mod weight;
 mod wire;
 mod zones;
@@ -61,5 +64,6 @@ pub use front_end::{LocalServices, PeerFrontEnd};
 pub use key::ClusterKey;
 pub use mounts::{MountPeers, PeerMounts};
 pub use nodes::{Cluster, ClusterSettings};
+pub use roster_file::is_cluster_member;
 pub use weight::weight_of;
 pub use wire::NodeInfo;

@@ -14,7 +14,7 @@
 //! confirm a change, and which nodes are still probed.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
@@ -26,6 +26,7 @@ use larder_protocol::{
 use ring::digest::{SHA256, digest};
 
 use crate::{
+    absent::RefusedAddress,
     failure_detector::FailureDetector,
     rings::Rings,
     roster::Roster,
@@ -56,8 +57,8 @@ pub(crate) struct Membership {
     pub(crate) roster: Roster,
     /// For each node, when a peer last reported it as reachable.
     pub(crate) reported: BTreeMap<WorkerId, Duration>,
-    /// The roster addresses at which a process responded with a different cluster key.
-    pub(crate) key_mismatches: BTreeSet<String>,
+    /// The addresses at which a process has answered that is not accepted as a peer.
+    pub(crate) refused: BTreeMap<String, RefusedAddress>,
     /// Why this node may have peers although its roster lists none, for example because the roster
     /// file was unreadable. `None` if there is no such doubt.
     pub(crate) isolation: Option<String>,
@@ -129,7 +130,7 @@ impl Membership {
             peers: BTreeMap::new(),
             roster: Roster::default(),
             reported: BTreeMap::new(),
-            key_mismatches: BTreeSet::new(),
+            refused: BTreeMap::new(),
             isolation: None,
             disconnection: None,
             hints: Vec::new(),

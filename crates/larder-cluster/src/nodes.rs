@@ -46,14 +46,15 @@ use crate::{
     dedicated_runtime::DedicatedRuntime,
     disk_watchdog::DiskWatchdog,
     failure_detector::{FailureDetector, PROBE_DELAY, PROBE_TIMEOUT, RoundTrips},
-    http_client::{HttpClient, client, is_timed_out},
+    http_client::{HttpClient, TLS_READ_BUFFER, UNBUFFERED, client, is_timed_out},
     key::ClusterKey,
     members::Membership,
     piece_stream::PieceStream,
+    protocol::{PROTOCOL, Refusal, request_purpose},
     report::report,
     roster_file::RosterFile,
-    tls::ClusterTls,
-    wire::{ASK, NodeInfo, PIECE, PROOF, READERS, REPLICATE, WAITS, number_in},
+    tls::{ClusterTls, is_key_mismatch},
+    wire::{ASK, NodeInfo, PIECE, PROOF, PROTOCOL_NUMBER, READERS, WAITS, number_in},
 };
 
 /// A peer heard from within this time still counts as present.
@@ -118,8 +119,9 @@ impl Cluster {
     /// Fails with `Internal` if TLS cannot be set up.
     pub fn new(settings: ClusterSettings, about: NodeInfo) -> Result<Arc<Self>> {
         let tls = ClusterTls::new(&settings.key)?.client;
-        let heartbeat_client = client(tls.clone());
-        let client = client(tls);
+        let heartbeat_client = client::<UNBUFFERED>(tls.clone());
+        let client =
+            if settings.tls { client::<TLS_READ_BUFFER>(tls) } else { client::<UNBUFFERED>(tls) };
         let heartbeat_runtime = DedicatedRuntime::start("larder-hello")?;
         let (roster_file, roster) = RosterFile::open(settings.roster_file.clone());
         let members = Membership::restore(settings.me.clone(), about, roster, &settings.join);
@@ -211,9 +213,11 @@ impl Cluster {
         body: Bytes,
     ) -> Result<Response<Incoming>> {
         let key = &self.settings.key;
-        let proof = key.sign(path, &body);
+        let proof = key.sign(&request_purpose(path), &body);
         let scheme = if self.settings.tls { "https" } else { "http" };
-        let mut head = Request::post(format!("{scheme}://{address}{path}")).header(PROOF, &proof);
+        let mut head = Request::post(format!("{scheme}://{address}{path}"))
+            .header(PROOF, &proof)
+            .header(PROTOCOL_NUMBER, PROTOCOL);
         if let Some(span) = request::trace_context() {
             head = head.header(TraceContext::HEADER, span.to_string());
         }
@@ -223,16 +227,17 @@ impl Cluster {
             .body(Full::from(body))
             .map_err(|error| Error::invalid("invalid node address").with_source(error))?;
         let reply = self.exchange(client, address, request).await?;
-        if path == REPLICATE && reply.status() == StatusCode::NOT_FOUND {
-            // A node does not sign its reply to an unknown route.
-            return Err(Error::not_found("it does not serve this route"));
+        let protocol = number_in(reply.headers(), PROTOCOL_NUMBER);
+        if protocol != Some(PROTOCOL) {
+            self.mark_away(address);
+            return Err(Refusal::Protocol(protocol).into());
         }
         let reply_proof =
             reply.headers().get(PROOF).and_then(|reply_proof| reply_proof.to_str().ok());
         if !reply_proof
             .is_some_and(|reply_proof| key.verify("reply", proof.as_bytes(), reply_proof))
         {
-            return Err(Error::denied("it has a different cluster key or is not a Larder node"));
+            return Err(Refusal::Key.into());
         }
         if let Some(readers) = number_in(reply.headers(), READERS) {
             self.congestion.record(readers, self.settings.clock.elapsed());
@@ -267,6 +272,9 @@ impl Cluster {
                     continue;
                 }
                 self.mark_away(address);
+            }
+            if is_key_mismatch(&error) {
+                return Err(Refusal::Key.into());
             }
             return Err(Error::unavailable("no response").with_source(error));
         }
@@ -453,7 +461,11 @@ impl Peers for Cluster {
 
     async fn leave(&self) {
         self.members_mut().leave();
-        self.round(1).await;
+        self.members_mut().record_own_leave();
+        let (saved, ()) = tokio::join!(self.save_roster(), self.round(1));
+        if let Err(error) = saved {
+            tracing::warn!(%error, "cannot record that this node has left its cluster");
+        }
         while self.members().pending_ring_update().is_some() {
             self.settings.clock.sleep(PROBE_DELAY).await;
         }

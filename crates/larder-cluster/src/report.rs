@@ -10,6 +10,7 @@ use larder_protocol::{member::Member, wire::peer::NodeReport};
 use crate::{
     members::{Membership, PeerState},
     nodes::Cluster,
+    protocol::Refusal,
     wire::NodeInfo,
 };
 
@@ -53,6 +54,7 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
             .into_iter()
             .chain(members.isolation().map(str::to_owned))
             .chain(members.disconnection.clone())
+            .chain(seeds_of_another_protocol(members))
             .collect(),
         ..of(&members.me, &members.about)
     };
@@ -77,18 +79,26 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
         state: if record.last_seen.is_none() && is_meeting(record.id) { "joining" } else { "away" }
             .to_owned(),
         away_since: record.last_seen,
-        differs: key_mismatch_warning(members, &record.address).into_iter().collect(),
+        differs: refusal_warning(members, &record.address).into_iter().collect(),
         ..NodeReport::default()
     });
     std::iter::once(me).chain(others).chain(absent).collect()
 }
 
-fn key_mismatch_warning(members: &Membership, address: &str) -> Option<String> {
-    members.key_mismatches.contains(address).then(|| {
-        "its address responds with a different cluster key; give all nodes the same key, or \
-         forget the node if another program now uses its address"
-            .to_owned()
+fn refusal_warning(members: &Membership, address: &str) -> Option<String> {
+    Some(match members.refused.get(address)?.refusal {
+        key @ Refusal::Key => format!("{key}; if another program now uses its address, forget it"),
+        protocol @ Refusal::Protocol(_) => protocol.to_string(),
     })
+}
+
+/// Describes the nodes of another protocol that have no line of their own, because this node has
+/// never met them.
+fn seeds_of_another_protocol(members: &Membership) -> impl Iterator<Item = String> {
+    let strangers = members.refused.iter().filter(|(address, refused)| {
+        refused.refusal != Refusal::Key && !members.is_on_roster(address)
+    });
+    strangers.map(|(address, it)| format!("it cannot join the node at {address}: {}", it.refusal))
 }
 
 fn twin_warning(members: &Membership, member: &Member, now: Duration) -> Option<String> {
@@ -110,11 +120,11 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
         if called.is_some_and(|called| now.saturating_sub(called) <= DISAGREES_MAX) {
             differs.push(format!(
                 "it can reach this node, but this node cannot reach it at {}; check that the \
-                 port is open and the address is correct",
+                 port is open, the address is correct, and both have the same cluster.tls",
                 peer.member.address
             ));
         }
-        differs.extend(key_mismatch_warning(members, &peer.member.address));
+        differs.extend(refusal_warning(members, &peer.member.address));
         return differs;
     }
     let mine = &members.about;

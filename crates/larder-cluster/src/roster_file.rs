@@ -10,6 +10,7 @@ use std::{
 };
 
 use larder_core::{Error, Result};
+use larder_protocol::member::WorkerId;
 use larder_replication::state_file::{self, Stored};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
@@ -48,6 +49,14 @@ impl RosterFile {
         let saved = Arc::new(Mutex::new(roster.as_ref().map_or(0, Roster::revision)));
         (Self { path, saved, changed: Notify::new() }, roster)
     }
+}
+
+/// Returns whether the roster in `path` makes the node `id` a member of a cluster with other nodes.
+/// An unreadable roster may do so.
+pub fn is_cluster_member(path: &Path, id: WorkerId) -> bool {
+    read(path).is_none_or(|roster| {
+        !roster.has_tombstone(id) && roster.records().any(|it| it.is_member() && it.id != id)
+    })
 }
 
 fn read(path: &Path) -> Option<Roster> {

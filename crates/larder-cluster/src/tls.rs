@@ -2,15 +2,15 @@
 //! TLS between nodes, using raw public keys instead of certificates. The key pair is derived from
 //! the cluster key, so only holders of that key can act as a server.
 
-use std::sync::Arc;
+use std::{error::Error as StdError, io, iter, sync::Arc};
 
 use larder_core::{Error, Result};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{
-        WebPkiSupportedAlgorithms,
-        ring::{default_provider, sign::any_eddsa_type},
+        CryptoProvider, WebPkiSupportedAlgorithms,
+        ring::{cipher_suite::TLS13_AES_128_GCM_SHA256, default_provider, sign::any_eddsa_type},
         verify_tls13_signature_with_raw_key,
     },
     pki_types::{
@@ -46,7 +46,9 @@ impl ClusterTls {
         let public = signing.public_key().map(|public| public.into_owned());
         let public =
             public.ok_or_else(|| Error::internal("the derived TLS key has no public key"))?;
-        let provider = Arc::new(default_provider());
+        // On processors with AES instructions, this is the cheapest suite of TLS 1.3.
+        let cipher_suites = vec![TLS13_AES_128_GCM_SHA256];
+        let provider = Arc::new(CryptoProvider { cipher_suites, ..default_provider() });
         let certified = CertifiedKey::new(vec![CertificateDer::from(public.to_vec())], signing);
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
@@ -63,6 +65,17 @@ impl ClusterTls {
             .with_no_client_auth();
         Ok(Self { client, server: Arc::new(server) })
     }
+}
+
+/// Returns whether a connection has failed because the server has another cluster's key pair.
+pub(crate) fn is_key_mismatch(error: &(dyn StdError + 'static)) -> bool {
+    // The source of an I/O error is not the error that it wraps, but the source of that.
+    let mut causes =
+        iter::successors(Some(error), |&cause| match cause.downcast_ref::<io::Error>() {
+            Some(wrapper) => wrapper.get_ref().map(|inner| inner as &(dyn StdError + 'static)),
+            None => cause.source(),
+        });
+    causes.any(|it| matches!(it.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))))
 }
 
 /// Accepts only servers that hold this cluster's key pair.

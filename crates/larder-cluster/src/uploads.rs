@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Limited};
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, Result};
 use larder_protocol::{member::WorkerId, wire::peer::Peers};
 
 use crate::{
     nodes::Cluster,
+    protocol::Refusal,
     wire::{BODY_PROOF, PROOF, UPLOADS},
 };
 
@@ -79,14 +80,9 @@ impl Cluster {
             if self.members().roster.has_tombstone(node) {
                 return owner_left_error(node);
             }
-            let problem = match error.kind() {
-                // An older release without the uploads route sends an unauthenticated reply, which
-                // also results in `Denied`.
-                ErrorKind::Denied => {
-                    "runs a release that does not share its uploads, or has a different cluster \
-                     key; upgrade it, or send the request to that node"
-                }
-                _ => {
+            let problem = match Refusal::of(&error) {
+                Some(_) => "is not accepted as a peer; `larder status` has the remedy",
+                None => {
                     "is not responding; retry when it is back, or run `larder forget` if it is \
                      permanently gone"
                 }

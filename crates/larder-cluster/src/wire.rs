@@ -40,6 +40,8 @@ pub(crate) const UPLOADS: &str = "/v1/uploads";
 pub(crate) const BODY_PROOF: &str = "larder-body-proof";
 /// Header with the HMAC that authenticates a request or reply.
 pub(crate) const PROOF: &str = "larder-proof";
+/// Header with the sender's protocol number, in every request and reply.
+pub(crate) const PROTOCOL_NUMBER: &str = "larder-protocol";
 /// Header with the number of contiguous cached bytes at the start of the range.
 pub(crate) const CACHED: &str = "larder-kept";
 /// Header with the number of uncached bytes that follow the cached ones.

@@ -4,8 +4,7 @@
 //! Each node publishes the shared mounts of its configuration in the replicated map. An adopting
 //! node follows one publisher for as long as that is a member and has mounts, because nodes
 //! disagree during a rolling configuration change. A node of an earlier release neither publishes
-//! nor reads the map, so it is polled, and polls, through `larder_cluster`'s mount request. So
-//! are all nodes of a cluster without a key.
+//! nor reads the map, so it is polled, and polls, through `larder_cluster`'s mount request.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -60,9 +59,7 @@ impl MountRegistry {
     /// Applies the changes that this node has missed.
     pub async fn catch_up(&self) {
         let Some(nodes) = self.nodes.get() else { return };
-        if !self.node().is_keyless {
-            self.replicator.catch_up(MAP, Vec::new()).await;
-        }
+        self.replicator.catch_up(MAP, Vec::new()).await;
         if let Some(by) = self.refresh(nodes).filter(|by| !by.is_empty()) {
             self.poll(nodes, &by).await;
         }
@@ -125,7 +122,7 @@ impl MountRegistry {
         // An entry outlives the rollback of its publisher to a release that does not update it.
         let publishers = nodes.replicating_addresses();
         let published = |by: &String| {
-            publishers.get(by).filter(|_| !self.node().is_keyless)?;
+            publishers.get(by)?;
             let mounts = map.get(&node_key(by))?.parse().unwrap_or_default();
             Some(PeerMounts { by: by.clone(), mounts })
         };
@@ -154,7 +151,7 @@ impl MountRegistry {
         let key = node_key(address);
         let mounts = self.advertised();
         let published = self.map.snapshot().get(&key).and_then(|entry| entry.parse::<String>());
-        if self.node().is_keyless || published.unwrap_or_default() == mounts {
+        if published.unwrap_or_default() == mounts {
             return;
         }
         let edit = if mounts.is_empty() { Edit::Remove } else { Edit::Put(mounts.into()) };

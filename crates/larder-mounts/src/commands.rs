@@ -65,29 +65,14 @@ impl MountRegistry {
 
     /// Returns the JSON answer to a question that another node's registry has sent.
     ///
-    /// Fails if the cluster has no key, or the question is of a later release.
+    /// Fails if the question is of a later release.
     pub async fn answer_peer(&self, question: &[u8]) -> Result<Vec<u8>> {
-        self.require_cluster_key()?;
         let question = serde_json::from_slice(question)
             .map_err(|_| Error::unsupported("request is not supported by this version"))?;
         Ok(serde_json::to_vec(&self.answer(&question).await).expect("plain values"))
     }
 
-    /// Fails in a cluster without a key. A command or a question from a peer could otherwise give
-    /// any local user this node's files and credentials.
-    fn require_cluster_key(&self) -> Result<()> {
-        if self.node().is_keyless {
-            return Err(Error::invalid(
-                "changing mounts by command needs a cluster key, because without one any local \
-                 user can pose as a node; start every node with --cluster-key FILE, or edit the \
-                 configuration file and run `larder reload`",
-            ));
-        }
-        Ok(())
-    }
-
     async fn apply(&self, change: MountChangeBody) -> Result<MountChangeResult> {
-        self.require_cluster_key()?;
         let name = change.name.parse::<MountSelector>()?.to_string();
         let key = command_key(&name);
         let entry_id = || self.map.snapshot().get(&key).map(|entry| entry.id);
@@ -229,7 +214,7 @@ impl MountRegistry {
         name: &str,
         after: Option<&OpenedDefinition>,
     ) -> Result<()> {
-        let Some(nodes) = self.nodes.get().filter(|_| !self.node().is_keyless) else {
+        let Some(nodes) = self.nodes.get() else {
             return Ok(());
         };
         let values = after.filter(|it| it.is_shared()).map(OpenedDefinition::advertised);

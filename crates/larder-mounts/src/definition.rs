@@ -54,9 +54,6 @@ pub struct NodeSettings {
     pub via: Option<String>,
     /// Whether the node listens for other nodes.
     pub is_clustered: bool,
-    /// Whether the node is in a cluster without a key. Any local user can then pose as a peer, so
-    /// the mounts are not replicated.
-    pub is_keyless: bool,
 }
 
 /// Opens stores with the settings of this node.

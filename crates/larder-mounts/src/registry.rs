@@ -165,9 +165,7 @@ impl MountRegistry {
                 Ok(())
             })
         });
-        if !registry.node().is_keyless {
-            replicator.register(&registry.map);
-        }
+        replicator.register(&registry.map);
         registry
     }
 

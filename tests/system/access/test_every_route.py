@@ -25,7 +25,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
-from support import batches, routes
+from support import batches, peer_port, routes
 from support.harness import Larder, Proxy, call, free_port, stop_all
 from support.hub_server import hub  # noqa: F401
 from support.job_places import plant
@@ -301,13 +301,13 @@ def test_peer_routes_need_the_key_of_the_cluster(larder_on, minio, tmp_path):
     address = f"127.0.0.1:{free_port()}"
     (key := tmp_path / "key").write_text("k" * 64)
     key.chmod(0o600)
-    config = f'[cluster]\nlisten = "{address}"\nkey_file = "{key}"\n'
+    config = f'[cluster]\nlisten = "{address}"\nkey_file = "{key}"\ntls = false\n'
     (larder := larder_on(minio, {"lake": f"s3://{minio.bucket()}"}, config=config)).start()
     pair, found = give(larder, "red", home("red")), routes.peer_routes()
     assert "/v1/piece" in found
     for path in found:
         for proof in [{}, {"larder-proof": pair["SecretAccessKey"]}]:
-            assert signed(f"http://{address}{path}", pair, "POST", {}, headers=proof)[0] == 403, path
+            assert signed(f"http://{address}{path}", pair, "POST", {}, headers={**proof, **peer_port.PROTOCOL})[0] == 403, path
 
 
 # --- the mount -----------------------------------------------------------------------------------

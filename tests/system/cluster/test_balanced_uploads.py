@@ -13,7 +13,6 @@ import pytest
 from botocore.exceptions import ClientError
 from support.backends import Directory, new_larder  # noqa: F401
 from support.balancer import balanced, cluster_on
-from support.first_release import first  # noqa: F401
 from support.harness import FULL, free_port, s3_client, until
 from support.named_keys import allow, client, code, give
 from support.nodes import report
@@ -48,7 +47,7 @@ def outcomes(s3, upload):
 
 
 def test_every_request_works_at_every_node(store, new_larder, tmp_path):  # noqa: F811
-    nodes = cluster_on(store, new_larder, tmp_path, tls=True).nodes
+    nodes = cluster_on(store, new_larder, tmp_path).nodes
     store.put("source", b"head" + LARGE)
     with balanced(nodes) as s3:
         upload = begin(s3, "a b/ü", ContentType="text/x-parts", Metadata={"by": "test"})
@@ -172,17 +171,3 @@ def test_a_frozen_owner_hangs_no_request(store, new_larder, tmp_path):  # noqa: 
     finally:
         owner.process.send_signal(signal.SIGCONT)
     assert complete(asked.s3, upload, send(asked.s3, upload, 1, b"thawed")) == "ok"
-
-
-@FULL
-def test_a_node_of_an_earlier_release_is_named(first, store, new_larder, tmp_path):  # noqa: F811
-    cluster = cluster_on(store, new_larder, tmp_path, count=1, binary=first)
-    del cluster.options["binary"]
-    old, new = cluster.nodes[0], cluster.add()
-    cluster.agree()
-    of_old, of_new = begin(old.s3, "old"), begin(new.s3, "new")
-    for message in (refusal(new.s3.list_parts, **of_old), refusal(new.s3.list_multipart_uploads, Bucket="lake")):
-        assert re.match("ServiceUnavailable: .*upgrade it", message), message
-    assert outcomes(old.s3, of_new) == {"NoSuchUpload"}
-    for node, upload in ((old, of_old), (new, of_new)):
-        assert complete(node.s3, upload, send(node.s3, upload, 1, b"x")) == "ok"

@@ -106,7 +106,7 @@ def test_a_node_without_mounts_has_those_of_the_cluster_and_one_key_pair_holds(
     put, make_cluster
 ):
     bodies = put(3, 100 * KIB)
-    cluster = make_cluster(1, tls=True)
+    cluster = make_cluster(1, tls=False)
     first = cluster.nodes[0]
     second = cluster.add(mounts={})
     cluster.agree()

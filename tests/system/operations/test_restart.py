@@ -430,7 +430,7 @@ def make_three(larder_on, minio, tmp_path):
 @FULL
 @pytest.mark.parametrize("source", [BINARIES / "larder", *(ROOT / f".tools/larder-{it}" for it in ("b9798b44", "05baa280", "b1399bfd"))],
                          ids=["same", "0.2.0", "0.3.0", "0.4.0"])
-def test_a_rolling_upgrade_under_load(make_three, source):
+def test_an_upgrade_under_load(make_three, source):
     if not source.exists():
         pytest.skip("the previous release is built from the history, which this checkout lacks")
     cluster, binary, stored = make_three(source)
@@ -442,15 +442,18 @@ def test_a_rolling_upgrade_under_load(make_three, source):
             steps += [*s3_steps(node.s3, f"s3-{at}", written), *mount_steps(stack, node.fuse / "lake", f"mount-{at}", written)]
         with repeating(*steps):
             install(binary)
-            for node in cluster.nodes:
-                assert "the mount was kept" in node.cli("restart").stdout
-                assert os.path.samefile(f"/proc/{node.process.pid}/exe", binary)
+            # Only releases with one protocol number can restart node by node.
+            groups = [[node] for node in cluster.nodes] if source == BINARIES / "larder" else [cluster.nodes]
+            for group in groups:
+                with concurrent.futures.ThreadPoolExecutor(len(group)) as pool:
+                    assert all("the mount was kept" in it.stdout for it in pool.map(lambda node: node.cli("restart"), group))
+                assert all(os.path.samefile(f"/proc/{node.process.pid}/exe", binary) for node in group)
                 cluster.agree()
     assert all(stored(key) == body for key, body in written.items()) and shares() == before
 
 
 @FULL
-def test_a_rolling_upgrade_from_0_1(make_three):
+def test_an_upgrade_from_0_1(make_three):
     if not (previous := ROOT / ".tools/larder-93d1f48").exists():
         pytest.skip("the previous release is built from the history, which this checkout lacks")
     cluster, binary, stored = make_three(previous)
@@ -468,7 +471,7 @@ def test_a_rolling_upgrade_from_0_1(make_three):
             node.command = lambda same=node.process.args: same
             node.start()
             assert (node.fuse / "lake/a").read_bytes() == BODY
-            cluster.agree()
+        cluster.agree()
     assert all(stored(key) == body for key, body in written.items())
 
 

@@ -37,13 +37,14 @@ def test_a_peer_behind_slow_connections_is_read_on_several(origin, bucket, make_
     content = random.Random(3).randbytes(24 * MIB)
     origin.s3.put_object(Bucket=bucket, Key="large", Body=content)
     origin.s3.put_object(Bucket=bucket, Key="first", Body=content[: 6 * MIB])
-    cluster = make_cluster(0)
+    # The link tells requests apart by their paths.
+    cluster = make_cluster(0, tls=False)
     port = free_port()
     link = Proxy(f"http://127.0.0.1:{port}", tmp_path / "link.log")
     try:
         link.faults({"match": {"path_contains": "/v1/piece"}, "action": {"slow": {"bytes_per_s": 4 * MIB}}})
         address = link.url.removeprefix("http://")
-        config = f'[cluster]\nlisten = "127.0.0.1:{port}"\nadvertise = "{address}"\nkey_file = "{cluster.key}"\n'
+        config = f'[cluster]\nlisten = "127.0.0.1:{port}"\nadvertise = "{address}"\nkey_file = "{cluster.key}"\ntls = false\n'
         config += f'[[mount]]\nname = "lake"\nuri = "s3://{bucket}"\nshared = true'
         owner = make_larder({}, config=config)
         owner.start()

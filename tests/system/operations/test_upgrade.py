@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # ruff: noqa: F811
-"""What the first release left opens today, and its nodes are one cluster with today's."""
+"""What the first release left opens today, and its nodes are refused."""
 
 import os
 
 from support.first_release import first  # noqa: F401
 from support.harness import BINARIES, FULL
+from support.nodes import others, until
 
 pytestmark = FULL
 
@@ -35,21 +36,9 @@ def test_cache_keys_settings_and_uploads_are_taken_over(first, make_larder, orig
     assert (tmp_path / "files" / "parted").read_bytes() == b"begun before"
 
 
-def test_nodes_of_both_releases_are_one_cluster(first, make_cluster, origin, bucket, proxy, stored):
-    bodies = {f"d/{at}": os.urandom(200_000) for at in range(20)}
-    for key, body in bodies.items():
-        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
-    cluster = make_cluster(1, writable=["lake"], binary=first)
+def test_a_node_of_the_first_release_is_refused(first, make_cluster):
+    cluster = make_cluster(1, binary=first)
     del cluster.options["binary"]
     old, new = cluster.nodes[0], cluster.add()
-    cluster.agree()
-    proxy.reset()
-    for node in (old, new):
-        assert {key: cluster.read(node, key) for key in bodies} == bodies
-    assert proxy.bytes() == 20 * 200_000, "each byte is fetched once"
-    for writer, reader in ((old, new), (new, old)):
-        bodies["d/0"] = os.urandom(10)
-        writer.s3.put_object(Bucket="lake", Key="d/0", Body=bodies["d/0"])
-        assert cluster.read(reader, "d/0") == bodies["d/0"]
-    new.cli("cp", "--recursive", "/lake/d", "/lake/copy/d")
-    assert stored("copy/") == {f"copy/{key}": body for key, body in bodies.items()}
+    until(lambda: "restart all nodes together" in new.cli("status", "--verbose", check=False).stdout)
+    assert others(old) == others(new) == []

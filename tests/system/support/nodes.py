@@ -18,7 +18,7 @@ class Cluster:
 
     def __init__(self, make_larder, key, mounts, **options):
         self.make_larder, self.key, self.mounts = make_larder, key, mounts
-        self.tls = options.pop("tls", False)
+        self.tls = options.pop("tls", True)
         # Whether each node shows its mounts below a mount point of its own.
         self.mounted = options.pop("mounted", False)
         self.options, self.nodes, self.first = options, [], None
@@ -31,7 +31,8 @@ class Cluster:
         port = free_port()
         self.first = self.first or port
         lines = [f'[cluster]\nlisten = "127.0.0.1:{port}"\nkey_file = "{key or self.key}"']
-        lines.append(f"tls = {str(self.tls).lower()}")
+        if not self.tls:
+            lines.append("tls = false")
         if cache_only:
             lines.append("cache_only = true")
         if zone:

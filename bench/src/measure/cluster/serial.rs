@@ -64,6 +64,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         if tls {
             load()?;
             rows.extend(project("sending to a peer, with TLS", owner, PASSES, || get(reader))?);
+            rows.extend(project("reading from a peer, with TLS", reader, PASSES, || get(reader))?);
             continue;
         }
         rows.extend(project("a cold load", owner, 1, load)?);

@@ -6,7 +6,7 @@ use larder_core::Freshness;
 use serde_json::json;
 
 use super::fixture::{Site, assert_refused};
-use crate::{NodeSettings, parse_mount_setting};
+use crate::parse_mount_setting;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mount_is_added_changed_and_removed() {
@@ -69,16 +69,6 @@ async fn unfinished_work_keeps_a_mount_where_it_is() {
     node.set("lake", json!({ "freshness": "2h" })).await.unwrap();
     node.change(MountOperation::Remove, "lake", json!({}), true).await.unwrap();
     assert_eq!(node.record("lake"), None);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_without_a_key_takes_no_commands_or_questions() {
-    let site = Site::new();
-    let settings = NodeSettings { is_keyless: true, ..site.settings("a") };
-    let node = site.start_with("a", settings, &[]).await;
-    assert_refused(node.add("lake", &site.store("one")).await, "needs a cluster key");
-    let question = br#"{"Outcome":{"name":"lake"}}"#;
-    assert_refused(node.registry.answer_peer(question).await, "needs a cluster key");
 }
 
 #[test]

@@ -99,14 +99,7 @@ impl Site {
             s3_listener: "127.0.0.1:9710".parse().unwrap(),
         };
         let upload_journal = state.join("journal");
-        NodeSettings {
-            state,
-            upload_journal,
-            own,
-            via: None,
-            is_clustered: true,
-            is_keyless: false,
-        }
+        NodeSettings { state, upload_journal, own, via: None, is_clustered: true }
     }
 
     pub(super) fn context(&self) -> StoreContext {

@@ -22,13 +22,16 @@ use super::{
 };
 use crate::{
     config::{self, Config},
-    state::StateDirectory,
+    state::{StateDirectory, check_state},
+    state_location::base_directory,
 };
 
 /// The file in the state directory that lists the cluster's members.
 const MEMBERS: &str = "members";
 /// The file whose modification time is when this node last reached its seeds.
 const LAST_CONTACT: &str = "last-contact";
+/// The file with the generated cluster key, beside the user's default state directory.
+const USER_KEY: &str = "larder.cluster-key";
 /// A shorter expiry would not outlast a few heartbeats.
 const EXPIRY_MIN: Duration = Duration::from_secs(5);
 /// How long the check before a restart waits for a seed node.
@@ -40,14 +43,14 @@ pub(super) struct PendingJoin {
     nodes: Arc<Cluster>,
     about: NodeInfo,
     clock: Clock,
-    /// The cluster's secret, if it has one.
-    secret: Option<ClusterKey>,
+    secret: ClusterKey,
     last_contact_file: PathBuf,
 }
 
 /// Binds the peer listener, or returns `None` for a standalone node.
 ///
-/// Fails if the address cannot be bound or is unreachable, or the key is missing.
+/// Fails if the address cannot be bound or is unreachable, the key is missing, or a member of a
+/// cluster would run alone.
 pub(super) fn join(
     config: &Config,
     (id, zone): (WorkerId, String),
@@ -58,13 +61,7 @@ pub(super) fn join(
     let settings = &config.cluster;
     check_peer_address(settings)?;
     let Some(address) = settings.listen.map(|listen| listen.0) else {
-        if state.path(MEMBERS).exists() {
-            tracing::warn!(
-                "this node was in a cluster but now runs standalone, so it misses the cluster's \
-                 key changes and purges; run `larder forget {id}` on another node, and remove \
-                 `{MEMBERS}` from the state directory"
-            );
-        }
+        check_may_run_alone(&state.path(MEMBERS), id)?;
         return Ok(None);
     };
     let capacity_bytes = caches.iter().fold(0_u64, |sum, cache| sum.saturating_add(cache.size.0));
@@ -90,7 +87,7 @@ pub(super) fn join(
         expire_after_s: settings.expire_after.map(|after| after.0.as_secs()),
         ..NodeInfo::default()
     };
-    let secret = key.is_secret().then(|| key.clone());
+    let secret = key.clone();
     let roster_file = state.path(MEMBERS);
     let settings = ClusterSettings { me, join, roster_file, key, tls, clock: clock.clone() };
     let nodes = Cluster::new(settings, about.clone())?;
@@ -117,8 +114,8 @@ pub(super) fn check(settings: &config::Cluster) -> Result<()> {
 
 /// Validates the peer listen address.
 ///
-/// Fails with `Invalid` if other nodes could not reach it, or if it is exposed without a cluster
-/// key.
+/// Fails with `Invalid` if other nodes could not reach it, or if other machines could, which
+/// lack the generated key.
 pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
     let Some(address) = settings.listen.map(|listen| listen.0) else {
         if settings.join.as_ref().is_none_or(Vec::is_empty) {
@@ -137,8 +134,8 @@ pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
     }
     if settings.key_file.is_none() && !address.ip().is_loopback() {
         return Err(Error::invalid(format!(
-            "--peer-listen {address}: anyone who can connect could read every mount; generate a \
-             key with `openssl rand -hex 32 > FILE` and pass it to every node with --cluster-key \
+            "--peer-listen {address}: nodes on several machines need a cluster key; generate \
+             one with `openssl rand -hex 32 > FILE` and pass it to every node with --cluster-key \
              FILE"
         )));
     }
@@ -166,8 +163,42 @@ pub(super) async fn check_seeds(settings: &config::Cluster, state: &Path) -> Res
     Ok(())
 }
 
+/// Checks that the node in the directory `state` could start again with `settings`.
+pub(super) fn check_next_start(settings: &config::Cluster, state: &Path) -> Result<()> {
+    check_peer_address(settings)?;
+    if settings.listen.is_some() {
+        return key_of(settings).map(drop);
+    }
+    let id = check_state(state)?.unwrap_or_default();
+    check_may_run_alone(&state.join(MEMBERS), id)
+}
+
+/// Fails for a member of a cluster. Alone, it would accept keys that the cluster has revoked, serve
+/// what was purged, and ignore the others' locks.
+fn check_may_run_alone(roster: &Path, id: WorkerId) -> Result<()> {
+    if !larder_cluster::is_cluster_member(roster, id) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "this node is a member of a cluster, and without --peer-listen it would miss the \
+         cluster's key changes, purges and locks; to rejoin, start it with --peer-listen as \
+         before; to leave, do that and run `larder leave`, or run `larder forget {id}` on another \
+         node and remove {}",
+        roster.display()
+    )))
+}
+
+/// Returns the configured key, or else the one that is generated for this user.
 fn key_of(settings: &config::Cluster) -> Result<ClusterKey> {
-    settings.key_file.as_deref().map_or_else(|| Ok(ClusterKey::none()), ClusterKey::read)
+    if let Some(file) = &settings.key_file {
+        return ClusterKey::read(file);
+    }
+    let directory = base_directory("XDG_STATE_HOME", ".local/state").ok_or_else(|| {
+        Error::invalid(
+            "no home directory found for a cluster key; name one with --cluster-key FILE",
+        )
+    })?;
+    ClusterKey::of_user(&directory.join(USER_KEY))
 }
 
 impl PendingJoin {
@@ -182,7 +213,10 @@ impl PendingJoin {
         let client = Arc::new(PeerRouteClient(Arc::clone(&nodes)));
         uploads.share(Arc::clone(&client) as _);
         observer.set_peers(client);
-        super::lock_host::connect(components, &nodes, secret.as_ref());
+        // Clusters without a chosen key share one lock register. Its name must not depend on the
+        // generated key, or a node that has generated a new one would overlook the others' locks.
+        let chosen_key = Some(&secret).filter(|key| !key.is_generated());
+        super::lock_host::connect(components, &nodes, chosen_key);
         components.replicator.set_transport(Arc::clone(&nodes) as _);
         key_store.set_cluster(Arc::clone(&nodes) as _);
         let services = LocalServices {
@@ -233,6 +267,6 @@ impl PendingJoin {
         jobs.set_peers(Arc::clone(&nodes) as _, &components.replicator);
         running.spawn(Arc::clone(mounts).follow_twin(nodes.watch_twin()));
         running.spawn(Arc::clone(mounts).follow_peers());
-        (running, secret)
+        (running, Some(secret))
     }
 }

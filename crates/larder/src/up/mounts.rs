@@ -40,7 +40,6 @@ pub(super) fn open(effective: &EffectiveConfig, seams: &StoreContext) -> Result<
         own: own_locations(config),
         via: via(config),
         is_clustered: config.cluster.listen.is_some(),
-        is_keyless: config.cluster.listen.is_some() && config.cluster.key_file.is_none(),
     };
     InitialMounts::open(node, configured(effective), seams.clone())
 }

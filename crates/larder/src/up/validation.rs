@@ -13,7 +13,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use larder_cluster::ClusterKey;
 use larder_core::{Clock, Error, MemoryBudget, Metrics, Result, listen::bind_error};
 use larder_pages::{DIRECTORIES_MAX, DirectoryOptions};
 use larder_s3::AccessKeys;
@@ -59,8 +58,7 @@ pub(super) fn check_change(new: &EffectiveConfig, running: &Predecessor) -> Resu
     let config = &new.config;
     check_not_truncated(new.file.as_deref(), running)?;
     check(config)?;
-    cluster::check_peer_address(&config.cluster)?;
-    config.cluster.key_file.as_deref().map(ClusterKey::read).transpose()?;
+    cluster::check_next_start(&config.cluster, &running.state)?;
     for cache in &config.cache {
         let sized = |capacity| DirectoryOptions { path: cache.path.clone(), capacity }.check();
         cache.size().map_or(Ok(()), sized)?;
