@@ -11,8 +11,6 @@ use serde::{Deserialize, Deserializer, de};
 pub(crate) enum MaxDelete {
     /// A percentage of the destination: `50%`.
     Percent(u8),
-    /// A percentage without the `%` sign, which rsync and rclone would read as a count.
-    Bare(u8),
     /// A file count: `100files`.
     Files(u64),
 }
@@ -21,7 +19,7 @@ impl MaxDelete {
     /// Returns the percentage of the destination that may be removed.
     pub(crate) fn percent(self) -> u8 {
         match self {
-            Self::Percent(percent) | Self::Bare(percent) => percent,
+            Self::Percent(percent) => percent,
             Self::Files(_) => 100,
         }
     }
@@ -30,18 +28,8 @@ impl MaxDelete {
     pub(crate) fn files(self) -> Option<u64> {
         match self {
             Self::Files(files) => Some(files),
-            Self::Percent(_) | Self::Bare(_) => None,
+            Self::Percent(_) => None,
         }
-    }
-
-    /// Returns a warning if the value of the flag or setting `name` is a bare number, which may
-    /// have been intended as a count.
-    pub(crate) fn warning(self, name: &str) -> Option<String> {
-        let Self::Bare(number @ 1..) = self else { return None };
-        Some(format!(
-            "{name} {number} means {number}% of the destination, not {number} files as in rsync \
-             and rclone; use {number}% or {number}files"
-        ))
     }
 }
 
@@ -60,7 +48,14 @@ impl FromStr for MaxDelete {
             text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
         let percent = digits.parse().ok().filter(|percent| *percent <= 100);
         let parsed = match unit.trim().to_lowercase().as_str() {
-            "" => percent.map(Self::Bare),
+            "" if percent == Some(0) => Some(Self::Files(0)),
+            // Either guess could remove more files than the user meant to allow.
+            "" if !digits.is_empty() => {
+                return Err(Error::invalid(format!(
+                    "the limit needs a unit; write {digits}files for a count, or a percentage of \
+                     the destination such as 50%"
+                )));
+            }
             "%" => percent.map(Self::Percent),
             "file" | "files" => digits.parse().ok().map(Self::Files),
             _ => None,

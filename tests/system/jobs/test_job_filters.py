@@ -65,8 +65,8 @@ def test_max_delete_is_a_share_or_a_count(places):
     sync = "sync --delete @ /lake/d --max-delete"
     assert "more than 2 files" in places.run(f"{sync} 2files", code=2)
     assert "warning" not in places.run(f"{sync} 74%", code=2)
-    assert "means 3% of the destination" in places.run(f"{sync} 3", code=2)
-    assert "500files" in places.run(f"{sync} 500", code=2)
+    for number in (3, 100, 500):
+        assert f"needs a unit; write {number}files" in places.run(f"{sync} {number}", code=2)
     assert len(places.objects("d/")) == 4
     places.run(f"{sync} 3files")
     assert places.objects("d/") == {"a": "1"}

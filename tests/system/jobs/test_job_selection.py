@@ -90,7 +90,7 @@ def test_a_dry_run_tells_files_requests_and_cost(origin, bucket, make_larder):
 def test_a_sync_removes_only_what_it_is_about(filled, origin):
     for key in ["old.png", "old.txt"]:
         origin.s3.put_object(Bucket=filled.buckets["pond"], Key=f"d/{key}", Body=b"1")
-    sync = ["sync", "--delete", "--max-delete", "100", "--include", "*.png", "/lake/d", "/pond/d"]
+    sync = ["sync", "--delete", "--max-delete", "100%", "--include", "*.png", "/lake/d", "/pond/d"]
     filled.cli(*sync, "--dry-run")
     assert keys(filled, origin, "pond") == {"d/old.png", "d/old.txt"}
     filled.cli(*sync)

@@ -52,6 +52,8 @@ impl Kind for CopyFiles {
         let deletes = self.0.removes_extra.is_some();
         let message = if self.0.moves && guesses {
             "a move only removes files with a verified copy; omit --size-only and --no-overwrite"
+        } else if self.0.removes_extra.is_some_and(|percent| percent > 100) {
+            "removes_extra is a percentage; give a count as max_delete_files"
         } else if deletes && files.is_some() {
             "--delete compares entire directories; omit it when naming individual files"
         } else if !deletes && options.max_delete_files.is_some() {

@@ -184,7 +184,7 @@ fn likely_mistakes(config: &Config) -> Vec<String> {
     let cluster =
         up::check_peer_address(&config.cluster).err().map(|it| format!("[cluster]: {it}"));
     let all = sizes.chain(small_sizes(config)).chain(files).chain(missing_paths(config));
-    all.chain(rules).chain(cluster).chain(up::schedule_warnings(config)).collect()
+    all.chain(rules).chain(cluster).collect()
 }
 
 fn missing_unit_warning(name: &str, size: ByteSize) -> String {

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     arguments::{Load, Sync, Verify},
     exit::CliResult,
-    output::{self, Format},
+    output::Format,
 };
 
 pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> CliResult {
@@ -22,9 +22,6 @@ pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> CliRes
     let missing = &no_files_message(from);
     let JobLocations { from, to, seen } = JobLocations::resolve(from, to, kind)?;
     let removes_extra = delete.then_some(max_delete.percent());
-    if let Some(warning) = max_delete.warning("--max-delete") {
-        output::warning(warning);
-    }
     let work = JobKind::Copy(CopySpec { from, to, moves: false, by_date: true, removes_extra });
     let choose = &mut kind.apply_to(choose);
     choose.max_delete_files = max_delete.files();

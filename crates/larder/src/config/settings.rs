@@ -334,9 +334,8 @@ settings! {
         /// Remove destination files that are not in the source.
         delete: bool = false,
         /// Safety limit for `delete`. If more files than this would be removed, none are. Give a
-        /// percentage of the destination, such as `"50%"`, or a count, such as `"100files"`. A bare
-        /// number is a percentage, and gets a warning.
-        max_delete: Option<crate::max_delete::MaxDelete> = 50,
+        /// percentage of the destination, such as `"50%"`, or a count, such as `"100files"`.
+        max_delete: Option<crate::max_delete::MaxDelete> = "50%",
         /// Preserve symbolic links instead of following them.
         links: bool = false,
         /// Directory in which destination files are saved before they are replaced or removed, in

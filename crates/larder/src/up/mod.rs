@@ -67,7 +67,6 @@ pub(crate) use kubernetes::KubernetesArgs;
 pub(crate) use mounts::{add_saved_mounts, open_stores};
 pub(crate) use precondition_probe::probe_preconditions;
 pub(crate) use preflight::run as preflight;
-pub(crate) use schedules::warnings as schedule_warnings;
 pub(crate) use takeover::detach_all;
 pub(crate) use validation::check;
 

@@ -14,16 +14,10 @@ use crate::config::{Config, ScheduledLoad, ScheduledSync};
 
 const EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// The configuration that the job scheduler needs.
-pub(super) struct ScheduleConfig {
-    schedules: Vec<Schedule>,
-    warnings: Vec<String>,
-}
-
 /// Builds all schedules from the configuration.
 ///
 /// Fails with `Invalid`, for the first problem found.
-pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
+pub(super) fn from_config(config: &Config) -> Result<Vec<Schedule>> {
     let one = |sync: &ScheduledSync| {
         schedule(sync, config).map_err(|error| error.context(format!("sync of {}", sync.from)))
     };
@@ -36,24 +30,15 @@ pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
     let loads = config.load.iter().map(|load| {
         table_load(load, config).map_err(|error| error.context(format!("load of {}", load.table)))
     });
-    let schedules =
-        config.sync.iter().map(one).chain(checks).chain(loads).collect::<Result<_>>()?;
-    Ok(ScheduleConfig { schedules, warnings: warnings(config).collect() })
-}
-
-/// Returns a warning for each scheduled sync whose limit of removals has no unit.
-pub(crate) fn warnings(config: &Config) -> impl Iterator<Item = String> {
-    config.sync.iter().filter_map(|sync| sync.max_delete?.warning("max_delete ="))
+    config.sync.iter().map(one).chain(checks).chain(loads).collect()
 }
 
 /// Runs existing jobs and starts scheduled ones, until the returned set is dropped.
 pub(super) fn start(
     jobs: &Jobs,
-    config: ScheduleConfig,
+    schedules: Vec<Schedule>,
     mount_point: Option<MountPoint>,
 ) -> JoinSet<()> {
-    let ScheduleConfig { schedules, warnings } = config;
-    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if let Some(mount_point) = mount_point {
         jobs.set_mountpoint(mount_point);
     }
