@@ -36,7 +36,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         larder,
         ..Row::default()
     };
-    let created = timed(format!("snapshot create {BUCKET} a"))?;
+    let created = timed(format!("snapshot create {BUCKET} a --no-keep"))?;
     let status = fs::read_to_string(format!("/proc/{}/status", larder.server.pid()))?;
     let peak = status
         .lines()

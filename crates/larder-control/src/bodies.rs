@@ -122,9 +122,12 @@ pub struct DatasetBody {
 pub struct FreeBody {
     /// `/mount/key`.
     pub path: String,
-    /// Whether to evict every key that starts with the path's key.
+    /// Whether to evict the files below the path too.
     #[serde(default)]
     pub recursive: bool,
+    /// Whether to evict pinned files, and to release the pins at and below the path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unpin: bool,
 }
 
 /// One line of the streamed response to a load request.

@@ -27,6 +27,7 @@ use crate::{
     keep::CopyKeeper,
     manifest::{BLOCK, Entries, ManifestEntry, ManifestIndex, key_of, pack, unpack},
     request::{Finding, SnapshotInfo},
+    retention::{VersionRetention, would_lose_files},
     store::{CONCURRENCY, SnapshotStore},
 };
 
@@ -45,12 +46,23 @@ pub struct NewSnapshot {
     pub name: SnapshotName,
     /// The directory to snapshot; empty or ending with a slash.
     pub path: String,
-    /// Whether to make a server-side copy of each file.
-    pub keep: bool,
+    /// What keeps the content of a file that changes later.
+    pub protection: Protection,
     /// When the attempt started. The manifest records this as [`SnapshotInfo::created`].
     pub created: UnixMillis,
     /// See [`SnapshotInfo::at`].
     pub at: Option<UnixMillis>,
+}
+
+/// What keeps the content of a snapshot's file after the file has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    /// A server-side copy of each file: `--keep`.
+    Copies,
+    /// The store's old versions or its native snapshot. The creation fails if a file has neither.
+    StoreHistory,
+    /// The store's history if it has one, and otherwise nothing: `--no-keep`.
+    Optional,
 }
 
 /// Follows the creation of a snapshot, and can pause or cancel it.
@@ -91,7 +103,8 @@ pub trait CreationObserver: Sync {
 pub(crate) struct SnapshotBuilder<'a> {
     pub(crate) snapshot_store: &'a SnapshotStore,
     pub(crate) kind: StoreKind,
-    pub(crate) keep: bool,
+    pub(crate) protection: Protection,
+    pub(crate) retention: VersionRetention,
     /// Returns a file's cached metadata, if any.
     pub(crate) cached_status: &'a (dyn Fn(&Key) -> Option<FileStatus> + Sync),
     pub(crate) observer: &'a dyn CreationObserver,
@@ -112,18 +125,26 @@ pub(crate) async fn ensure_name_unused(snapshot_store: &SnapshotStore, name: &st
         .map_or(Ok(()), |_| Err(name_taken(name)))
 }
 
+/// Returns the directory where a file system shows its native snapshot `name`, if it has one.
+pub(crate) async fn find_native(snapshot_store: &SnapshotStore, name: &str) -> Option<String> {
+    for root in NATIVE_SNAPSHOT_DIRECTORIES.iter().rev().map(|it| format!("{it}/{name}/")) {
+        if let Ok(Some(_)) = snapshot_store.files(&root, "").try_next().await {
+            return Some(root);
+        }
+    }
+    None
+}
+
 impl SnapshotBuilder<'_> {
     pub(crate) async fn run(mut self, info: SnapshotInfo, file: File) -> Result<()> {
         let name = info.name.clone();
         ensure_name_unused(self.snapshot_store, &name).await?;
         let created_native = self.create_native(&name).await?;
         let mut index = ManifestIndex { info, created_native, blocks: Vec::new() };
-        for root in NATIVE_SNAPSHOT_DIRECTORIES.map(|it| format!("{it}/{name}/")) {
-            if self.kind != StoreKind::Objects
-                && let Ok(Some(_)) = self.snapshot_store.files(&root, "").try_next().await
-            {
-                (index.info.native_path, self.keep) = (root, false);
-            }
+        if self.kind != StoreKind::Objects
+            && let Some(root) = find_native(self.snapshot_store, &name).await
+        {
+            (index.info.native_path, self.protection) = (root, Protection::StoreHistory);
         }
         let written = self.write(&mut index, file).await;
         // On failure, delete the native snapshot. Otherwise a later attempt with this name would
@@ -136,6 +157,10 @@ impl SnapshotBuilder<'_> {
             self.observer.set_owns_native_snapshot(false).await?;
         }
         written
+    }
+
+    fn makes_copies(&self) -> bool {
+        self.protection == Protection::Copies
     }
 
     /// Creates the store's native snapshot, replacing one that an interrupted attempt left behind.
@@ -237,10 +262,12 @@ impl SnapshotBuilder<'_> {
     ) -> Result<BTreeSet<Key>> {
         let own = index.info.native_path.clone();
         let path = &index.info.path.clone();
-        let keeper = self.keep.then(|| CopyKeeper::new(self.snapshot_store, path.clone()));
+        let keeper =
+            self.makes_copies().then(|| CopyKeeper::new(self.snapshot_store, path.clone()));
         let files =
             index.info.at.map_or_else(|| self.list(&own, path), |at| self.list_at(path, at));
-        let recorder = AttributeRecorder::new(&self.snapshot_store.mounted, &own, self.keep);
+        let recorder =
+            AttributeRecorder::new(&self.snapshot_store.mounted, &own, self.makes_copies());
         let entries = files.map_ok(|it| self.complete(it, &own, keeper.as_ref(), &recorder));
         let mut blocks = entries.try_buffered(CONCURRENCY).try_chunks(BLOCK).boxed();
         let mut changed = BTreeSet::new();
@@ -262,12 +289,14 @@ impl SnapshotBuilder<'_> {
             }
             for it in &entries {
                 let info = &mut index.info;
-                // The version id `null` does not protect a file: while versioning is suspended,
-                // each write replaces that version.
                 let is_safe = it.kept.is_some()
-                    || it.version_id().is_some_and(|id| id != "null")
+                    || self.retention.keeps(it)
                     || it.status.length == 0
                     || !info.native_path.is_empty();
+                if !is_safe && self.protection == Protection::StoreHistory {
+                    let cause = format!("the store keeps no old version of {}", it.key);
+                    return Err(would_lose_files(&cause));
+                }
                 info.files += 1;
                 info.bytes += it.status.length;
                 info.unprotected_files += u64::from(!is_safe);
@@ -290,7 +319,7 @@ impl SnapshotBuilder<'_> {
         let listed = &listed.status.version;
         let status = &entry.status;
         (listed.is_known() && status.version != *listed)
-            || (self.keep && status.length > 0 && entry.kept.is_none())
+            || (self.makes_copies() && status.length > 0 && entry.kept.is_none())
     }
 
     /// Returns a file listed under `root` together with its full entry (metadata, version id,

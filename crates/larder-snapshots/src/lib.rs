@@ -22,13 +22,14 @@ mod purge;
 mod relocated;
 mod remove;
 mod request;
+mod retention;
 mod service;
 mod store;
 #[cfg(test)]
 mod tests;
 mod view;
 
-pub use create::{CreationObserver, NewSnapshot};
+pub use create::{CreationObserver, NewSnapshot, Protection};
 pub use history::History;
 pub use lease::is_lease_refusal;
 pub use request::{Finding, RemovalPlan, SnapshotEvent, SnapshotInfo, SnapshotRequest};

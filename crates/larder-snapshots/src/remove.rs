@@ -5,10 +5,11 @@
 //! copies takes one byte per file.
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use larder_core::{ErrorKind, Key, Result};
+use larder_core::{Error, ErrorKind, Key, Result};
 use larder_ufs::UnderStorage;
 
 use crate::{
+    create::find_native,
     manifest::{Manifest, key_of},
     request::RemovalPlan,
     store::{CONCURRENCY, SnapshotStore},
@@ -59,8 +60,13 @@ async fn remove_copies(snapshot_store: &SnapshotStore, manifest: &Manifest) -> R
     }
     if manifest.index.created_native
         && !snapshot_store.mounted.set_native_snapshot(name, false).await
+        // An earlier attempt or an administrator may have removed it.
+        && let Some(root) = find_native(snapshot_store, name).await
     {
-        tracing::warn!(name, "failed to remove the store's native snapshot");
+        return Err(Error::unavailable(format!(
+            "the store did not remove its own snapshot {root}; remove it there, and repeat the \
+             command"
+        )));
     }
     Ok(())
 }

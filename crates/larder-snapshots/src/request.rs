@@ -24,13 +24,15 @@ pub enum SnapshotRequest {
         /// The directory to snapshot; empty or ending with a slash.
         path: String,
         /// Whether to make a server-side copy of each file.
+        #[serde(default)]
         keep: bool,
+        /// Whether the snapshot may have files that it loses when they change.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        no_keep: bool,
         /// The past time whose versions the snapshot has.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         at: Option<UnixMillis>,
     },
-    /// Fails if the store of a planned snapshot is known to keep no versions.
-    Versioning(MountName),
     /// Lists the snapshots of a mount.
     List(MountName),
     /// Describes one snapshot.

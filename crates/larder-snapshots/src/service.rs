@@ -26,13 +26,15 @@ use tokio::sync::mpsc;
 use crate::{
     compare::{diff, verify},
     create::{
-        CreationObserver, NewSnapshot, SnapshotBuilder, ensure_name_unused, name_taken, spool_error,
+        CreationObserver, NewSnapshot, Protection, SnapshotBuilder, ensure_name_unused,
+        find_native, name_taken, spool_error,
     },
     lease::SnapshotLease,
     manifest::key_of,
     pinned_id::PinnedManifestId,
     remove::{plan_removal, remove},
     request::{EventSender, SnapshotEvent, SnapshotInfo, SnapshotRequest},
+    retention::{VersionRetention, would_lose_files},
     store::SnapshotStore,
     view::SnapshotView,
 };
@@ -144,13 +146,15 @@ impl Snapshots {
         messages
     }
 
-    /// Checks that a snapshot with this name can be created.
+    /// Checks that a snapshot can be created.
     ///
-    /// Fails with `Denied` if the mount is read-only, `AlreadyExists` if the name is or was in use.
-    pub fn check_creation<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<()>> {
+    /// Fails with `Denied` if the mount is read-only, `AlreadyExists` if the name is or was in use,
+    /// and `Invalid` if the snapshot relies on a history that the store does not keep.
+    pub fn check_creation<'a>(&'a self, new: &'a NewSnapshot) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (_, snapshot_store) = self.prepare_creation(name).await?;
-            ensure_name_unused(&snapshot_store, name.label()).await
+            let (_, snapshot_store) = self.prepare_creation(&new.name).await?;
+            ensure_name_unused(&snapshot_store, new.name.label()).await?;
+            check_retention(&snapshot_store, new).await.map(drop)
         })
     }
 
@@ -197,7 +201,6 @@ impl Snapshots {
 
     async fn execute(&self, request: SnapshotRequest, listener: &EventSender) -> Result<()> {
         match request {
-            SnapshotRequest::Versioning(name) => self.check_versioning(&name).await,
             SnapshotRequest::Create { .. } => Err(Error::internal("creation must run as a job")),
             SnapshotRequest::Show(name) => {
                 let info = self.describe(&SnapshotName::parse(&name)?).await?;
@@ -263,8 +266,10 @@ impl Snapshots {
     }
 
     async fn build(&self, new: NewSnapshot, observer: &dyn CreationObserver) -> Result<()> {
-        let NewSnapshot { name: snapshot, path, keep, created, at } = new;
-        let (record, snapshot_store) = self.prepare_creation(&snapshot).await?;
+        let (record, snapshot_store) = self.prepare_creation(&new.name).await?;
+        let retention = check_retention(&snapshot_store, &new).await?;
+        let NewSnapshot { name: snapshot, path, protection, created, at } = new;
+        let keep = protection == Protection::Copies;
         if let Some(at) = at {
             if keep || at > created {
                 let problem = if keep { "excludes --keep" } else { "needs a time in the past" };
@@ -281,7 +286,8 @@ impl Snapshots {
         let work = SnapshotBuilder {
             snapshot_store: &snapshot_store,
             kind: record.kind,
-            keep,
+            protection,
+            retention,
             cached_status: known,
             observer,
         }
@@ -292,9 +298,9 @@ impl Snapshots {
 
     async fn check_versioning(&self, snapshot: &MountName) -> Result<()> {
         let found = self.find(&SnapshotName::parse(snapshot)?)?;
-        match found.snapshot_store.mounted.is_unversioned().await {
-            true => Err(Error::unsupported("the bucket has no history: versioning is off")),
-            false => Ok(()),
+        match found.snapshot_store.mounted.is_versioned().await {
+            Ok(false) => Err(Error::unsupported("the bucket has no history: versioning is off")),
+            Ok(true) | Err(_) => Ok(()),
         }
     }
 
@@ -354,6 +360,21 @@ impl Snapshots {
             // This is not fatal: after a restart, each snapshot is rediscovered on its next access.
             tracing::warn!(%error, "failed to record the mounted snapshots");
         }
+    }
+}
+
+/// Returns which old versions the store keeps. Rejects a snapshot that relies on the store's
+/// history if there is none at all; the creation then checks each file.
+async fn check_retention(store: &SnapshotStore, new: &NewSnapshot) -> Result<VersionRetention> {
+    if new.protection != Protection::StoreHistory {
+        return VersionRetention::assumed(&store.mounted);
+    }
+    if store.mounted.is_directory() && find_native(store, new.name.label()).await.is_none() {
+        return Err(would_lose_files("a directory keeps no old versions"));
+    }
+    match VersionRetention::fetch(&store.mounted, &new.path).await? {
+        VersionRetention::Unreliable(cause) => Err(would_lose_files(cause)),
+        retention => Ok(retention),
     }
 }
 

@@ -13,11 +13,12 @@ use tokio::sync::mpsc;
 
 use crate::{
     compare::{diff, verify},
-    create::{CreationObserver, SnapshotBuilder},
+    create::{CreationObserver, Protection, SnapshotBuilder},
     lease::SnapshotLease,
     manifest::{BLOCK, key_of},
     remove::{plan_removal, remove},
     request::{EventSender, Finding, SnapshotEvent, SnapshotInfo},
+    retention::VersionRetention,
     store::SnapshotStore,
 };
 
@@ -88,7 +89,8 @@ impl Fixture {
         let builder = SnapshotBuilder {
             snapshot_store,
             kind: StoreKind::Objects,
-            keep,
+            protection: if keep { Protection::Copies } else { Protection::Optional },
+            retention: VersionRetention::Identified,
             cached_status: &|_| None,
             observer: listener,
         };

@@ -141,7 +141,7 @@ pub(crate) enum Command {
     Jobs(Jobs),
     /// Evict a file or directory from the cache.
     ///
-    /// Files in the store are not affected. With --recursive, the pins below PATH are released.
+    /// Files in the store are not affected. A directory with pinned files needs --unpin.
     Free(Free),
     /// List, add, drain or resume cache directories.
     #[command(subcommand)]
@@ -410,11 +410,14 @@ pub(crate) struct Remove {
 /// Arguments of `free`.
 #[derive(Debug, Args)]
 pub(crate) struct Free {
-    /// File to evict, as `/mount/key`.
+    /// File or directory to evict, as `/mount/key`.
     pub(crate) path: String,
-    /// Evict every file whose key starts with PATH. End PATH with a slash for a directory.
+    /// Evict all files under the directory.
     #[arg(long, short)]
     pub(crate) recursive: bool,
+    /// Evict pinned files too, and release the pins at and below PATH.
+    #[arg(long, requires = "recursive")]
+    pub(crate) unpin: bool,
     /// Start the job and return immediately; track it with `larder jobs`.
     #[arg(long)]
     pub(crate) detach: bool,

@@ -21,6 +21,10 @@ pub(crate) enum SnapshotCommand {
         /// versioning.
         #[arg(long)]
         keep: bool,
+        /// Create the snapshot although the store keeps no old versions. It then loses each file
+        /// that changes.
+        #[arg(long, conflicts_with = "keep")]
+        no_keep: bool,
         /// Record a versioned S3 bucket as it was at this time, such as 2026-03-10T09:00Z, or
         /// "2026-03-10 09:00" in local time.
         #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "keep")]

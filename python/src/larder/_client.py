@@ -151,20 +151,29 @@ class Client:
         job = _jobs.start_load(self._control, path)
         return job.wait() if wait else job
 
-    def free(self, path: StrPath, *, recursive: bool = False) -> int:
-        """Evicts a file or a directory from the cache, and returns the number of bytes freed."""
-        return _jobs.free(self._control, path, recursive=recursive)
+    def free(self, path: StrPath, *, recursive: bool = False, unpin: bool = False) -> int:
+        """Evicts a file or a directory from the cache, and returns the number of bytes freed.
+
+        A directory with pinned files needs `unpin`, which releases the pins at and below it.
+        """
+        return _jobs.free(self._control, path, recursive=recursive, unpin=unpin)
 
     def job(self, job_id: str) -> Job:
         """Returns the job with this id, whoever started it."""
         return Job(self._control, job_id).refresh()
 
-    def create_snapshot(self, path: StrPath, name: str, *, keep: bool = False) -> Snapshot:
-        """Creates a snapshot of a directory. `keep` copies its files, for a store without versions.
+    def create_snapshot(
+        self, path: StrPath, name: str, *, keep: bool = False, no_keep: bool = False
+    ) -> Snapshot:
+        """Creates a snapshot of a directory.
+
+        A store without old versions needs `keep`, which copies the files, or `no_keep`, with which
+        the snapshot loses each file that changes. Raises `OSError` if files changed meanwhile or
+        were left out; the snapshot then exists.
 
         Works only on a node, with the keys of its state directory.
         """
-        return _snapshots.create(self._control, path, name, keep=keep)
+        return _snapshots.create(self._control, path, name, keep=keep, no_keep=no_keep)
 
     def snapshots(self, mount: StrPath) -> builtins.list[Snapshot]:
         """Returns the snapshots of a mount."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from ._control import Control
 from ._errors import api_error, unreachable
-from ._paths import StrPath, absolute, split_directory
+from ._paths import StrPath, absolute
 
 _ACTIVE = ("running", "paused")
 _POLL_MIN = 0.02
@@ -135,10 +135,10 @@ def start_load(control: Control, path: StrPath) -> Job:
     return Job(control, report["id"], path)._update(report)
 
 
-def free(control: Control, path: StrPath, *, recursive: bool) -> int:
+def free(control: Control, path: StrPath, *, recursive: bool, unpin: bool) -> int:
     """Evicts a file or a directory on all nodes, and returns the number of bytes freed."""
-    path = "/{}/{}".format(*split_directory(path)) if recursive else absolute(path)
-    reply = control.post("/free", {"path": path, "recursive": recursive}, path)
+    path = absolute(path)
+    reply = control.post("/free", {"path": path, "recursive": recursive, "unpin": unpin}, path)
     if nodes := reply.get("untold"):
         message = f"failed to notify {', '.join(nodes)}, which may still cache the data"
         raise unreachable(f"{message}; call free again when they are back", path)

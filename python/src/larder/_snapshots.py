@@ -3,7 +3,6 @@
 
 import errno
 import re
-import warnings
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any
@@ -26,20 +25,16 @@ class Snapshot:
     """The files that are lost if they change, because the store keeps no version or copy."""
 
 
-def create(control: Control, path: StrPath, name: str, *, keep: bool) -> Snapshot:
+def create(control: Control, path: StrPath, name: str, *, keep: bool, no_keep: bool) -> Snapshot:
     """Creates a snapshot of a directory and waits for it."""
     mount, prefix = split_directory(path)
     if "@" in mount:
         raise ValueError(f"{mount} is a snapshot; give a directory of a mount")
     if "--" in name or name.startswith("-") or not re.fullmatch(r"[a-z0-9._-]+", name):
         raise ValueError(f"{name!r} is not a snapshot name; use a-z, 0-9, '.', '_' and single '-'")
-    request = {"create": {"snapshot": f"{mount}--{name}", "path": prefix, "keep": keep}}
-    (info,) = _run(control, request, f"/{mount}@{name}/{prefix}")
-    snapshot = _snapshot(mount, info)
-    if changed := info["changed_files"]:
-        message = f"{changed} of the files changed while {snapshot.path} was created"
-        warnings.warn(f"{message}; see `larder snapshot show`", RuntimeWarning, stacklevel=3)
-    return snapshot
+    request = {"snapshot": f"{mount}--{name}", "path": prefix, "keep": keep, "no_keep": no_keep}
+    (info,) = _run(control, {"create": request}, f"/{mount}@{name}/{prefix}")
+    return _snapshot(mount, info)
 
 
 def list_all(control: Control, path: StrPath) -> list[Snapshot]:
@@ -79,6 +74,14 @@ def _run(control: Control, request: dict[str, Any], subject: str) -> list[dict[s
         raise unreachable("Larder shut down before it finished; see `larder jobs`", subject)
     if failure := events[-1]["end"]:
         raise api_error(failure[0], failure[1], subject)
+    findings = [event["finding"] for event in events if "finding" in event]
+    if findings and "create" in request:
+        first = findings[0]
+        message = (
+            f"the snapshot was created, but {len(findings)} of the files changed meanwhile or "
+            f"were left out, such as {first['path']} ({first['what']}); create another one"
+        )
+        raise OSError(errno.ESTALE, message, subject)
     return [event["snapshot"] for event in events if "snapshot" in event]
 
 

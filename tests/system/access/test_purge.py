@@ -46,7 +46,7 @@ def test_copies_for_readers_go_and_what_the_store_lacks_is_named(mounted, lake, 
 
 def test_what_was_read_by_a_snapshot_that_is_gone_goes_too(writable, origin, bucket):
     origin.s3.put_object(Bucket=bucket, Key="p/file", Body=MARK * 99_999)
-    writable.cli("snapshot", "create", "lake", "v")
+    writable.cli("snapshot", "create", "lake", "v", "--no-keep")
     writable.cli("purge", "/lake")
     writable.cli("cat", "/lake@v/p/file")
     until(lambda: holds(writable))

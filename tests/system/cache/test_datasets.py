@@ -218,7 +218,7 @@ def test_pins_share_their_room_and_a_release_spares_the_shares(make_cluster, fil
     fill("a", 30), fill("b/small", 1), fill("b/large", 30), fill("team", 4)
     node.cli("load", "/lake/a", "--pin"), node.cli("load", "/lake/b/small", "--pin")
     assert "do not fit" in node.cli("load", "/lake/b", "--pin", check=False).stderr
-    node.cli("load", "/lake/team", "--pin"), node.cli("free", "--recursive", "/lake/team/"), node.cli("pins", "--release", "/lake/a/")
+    node.cli("load", "/lake/team", "--pin"), node.cli("free", "--recursive", "--unpin", "/lake/team/"), node.cli("pins", "--release", "/lake/a/")
     node.cli("free", "--recursive", "/lake/b/s")
     assert [it["path"] for it in lines(node, "pins")] == ["/lake/b/small"]
     node.cli("keys", "add", "team", "--read", "/lake/team", "--share", "8MiB"), node.cli("load", "/lake/team", "--as", "team")

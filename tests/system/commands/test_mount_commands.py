@@ -202,7 +202,7 @@ def test_a_mount_with_an_unfinished_job_stays(node, minio, tmp_path):
 def test_reads_go_on_while_all_sources_change_the_table(node, minio):
     bucket = filled(minio, a=b"a")
     node.cli("mount", "add", "lake", f"s3://{bucket}", "--writable")
-    node.cli("snapshot", "create", "lake", "v1")
+    node.cli("snapshot", "create", "lake", "v1", "--no-keep")
     node.cli("mount", "add", "*", "s3://", "--writable")
     done = threading.Event()
 

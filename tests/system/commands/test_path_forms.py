@@ -107,8 +107,8 @@ def test_a_relative_path_confines_a_snapshot_and_a_restore(mounted):
     (stores / "lake/t/d").mkdir(parents=True)
     (stores / "lake/t/d/x").write_text("x")
     run(larder, "snapshot", "create", ".", "all", "--keep", cwd=lake)
-    assert "1 file, 1 B of /t/d/" in run(larder, "snapshot", "create", "lake", "one", "./d", cwd=lake / "t").stdout
-    bare = run(larder, "snapshot", "create", "lake", "bare", "d", cwd=lake / "t")
+    assert "1 file, 1 B of /t/d/" in run(larder, "snapshot", "create", "lake", "one", "./d", "--no-keep", cwd=lake / "t").stdout
+    bare = run(larder, "snapshot", "create", "lake", "bare", "d", "--no-keep", cwd=lake / "t")
     assert " of /d/" in bare.stdout and "write ./d" in bare.stderr
     for path in ["d/new", "t/new", "t/d/new"]:
         run(larder, "cp", "/logs/x", f"/lake/{path}")
@@ -156,7 +156,7 @@ def test_refusals_suggest_only_what_applies(mounted):
     assert "--recursive /lake/d/" in run(larder, "free", "/lake/d").stderr
     for command in [["free", "-r", "/"], ["rm", "-r", "/"], ["load", "/"]]:
         assert "needs a mount" in run(larder, *command, code=2).stderr
-    assert "no files" in run(larder, "snapshot", "create", "lake@v9", "missing", code=3).stderr
+    assert "no files" in run(larder, "snapshot", "create", "lake@v9", "missing", "--no-keep", code=3).stderr
 
 
 def test_a_mount_name_wins_over_the_mount_point(mounted):

@@ -311,7 +311,7 @@ def test_a_pin_keeps_the_live_files_through_a_scan_and_a_restart(site):
     larder.cli("load", "--table", "/lake/t", "--pin")
     until(lambda: pinned(larder) == 3)
     assert survives_a_scan(second) and not survives_a_scan(first)
-    larder.cli("free", "--recursive", "/lake/t")
+    larder.cli("free", "--recursive", "--unpin", "/lake/t")
     assert "pinned tables" not in larder.cli("status", "--verbose").stdout
 
 

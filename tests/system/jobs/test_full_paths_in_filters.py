@@ -86,7 +86,7 @@ def test_a_removal_spares_what_an_exclude_names_locally(node, store, tmp_path, m
 
 def test_a_path_can_name_either_side_of_a_copy(node, tmp_path):
     copy = tmp_path / "copy [1]"
-    node.cli("snapshot", "create", "lake", "v")
+    node.cli("snapshot", "create", "lake", "v", "--no-keep")
     node.cli("sync", "/lake@v/runs", f"file://{copy}", "--exclude", "/lake@v/runs/keep", "--exclude", f"{copy}/old/keep")
     assert tree(copy) == {"old/b": "x"}
 

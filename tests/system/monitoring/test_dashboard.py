@@ -45,7 +45,7 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
     odd = "<b>'ü' & (+)/a"
     larder.s3.put_object(Bucket="lake", Key=odd, Body=b"12345")
     assert get(larder.s3, odd) == b"12345"
-    larder.cli("snapshot", "create", "lake", "monday")
+    larder.cli("snapshot", "create", "lake", "monday", "--no-keep")
     has = lambda place, text: expect(page.locator(place).first).to_contain_text(text)
     page.goto(larder.http)
     has("h1", "All is well")
@@ -111,10 +111,7 @@ def test_teams_and_pending_writes_come_before_the_graphs(page, larder, origin, b
         {**node, "address": "old", "stuck_files": 3, "pending_writes": None},
         {**node, "address": "<b>writer", "pending_writes": pending},
     ]
-    page.goto(larder.http)
-    page.get_by_label("Access key").fill(larder.access)
-    page.get_by_label("Secret key").fill(larder.secret)
-    page.get_by_role("button", name="Show names").click()
+    sign_in(page, larder)
     expect(page.locator("#datasets")).to_contain_text("/lake/<b>v/")
     first = ["Datasets", "Teams", "Pending writes", "Bill", "Hits"]
     assert [it.partition(" in the last")[0] for it in page.locator("h2").all_inner_texts()[:5]] == first
@@ -130,6 +127,48 @@ def test_teams_and_pending_writes_come_before_the_graphs(page, larder, origin, b
     expect(page.locator("#teams tbody th")).to_have_text(["vision"])
     assert page.locator("b").count() == page.get_by_text("-", exact=True).count() == 0
     is_readable(page, "teams")
+
+
+def sign_in(page, larder):
+    page.goto(larder.http)
+    page.get_by_label("Access key").fill(larder.access)
+    page.get_by_label("Secret key").fill(larder.secret)
+    page.get_by_role("button", name="Show names").click()
+
+
+def test_pins_are_released_only_after_a_question(page, larder, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="vision/a", Body=bytes(2_048))
+    larder.cli("load", "/lake/vision", "--pin")
+    sign_in(page, larder)
+    page.get_by_label("Path").fill("/lake")
+    page.get_by_role("button", name="Free").click()
+    expect(page.locator("#explained")).to_contain_text("has pinned files: /lake/vision")
+    page.once("dialog", lambda it: it.dismiss())
+    page.get_by_role("button", name="Unpin").click()
+    expect(page.locator("#explained")).to_be_empty()
+    assert "/lake/vision" in larder.cli("pins").stdout
+    page.once("dialog", lambda it: it.accept())
+    page.get_by_role("button", name="Unpin").click()
+    expect(page.locator("#explained")).to_contain_text("freed")
+    expect(page.locator("#datasets td[data-head=Pinned]")).to_have_text(["no"])
+    assert not larder.cli("pins").stdout
+
+
+def test_a_late_reply_shows_nothing_after_the_key_is_cleared(page, larder, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="vision/a", Body=b"1")
+    larder.cli("load", "/lake/vision")
+    held = []
+    page.route("**/dataset?*", lambda it: held.append(it))
+    sign_in(page, larder)
+    until(lambda: page.title() and held)
+    page.get_by_label("Path").fill("/lake/vision")
+    page.get_by_text("Clear the key").click()
+    with page.expect_request_finished(lambda it: "/dataset?" in it.url):
+        held[0].continue_()
+    # The page has handled that reply by the time of its next refresh.
+    with page.expect_response("**/overview*"):
+        pass
+    assert "vision" not in page.content() and not page.locator("#path").input_value()
 
 
 def test_a_mistyped_path_is_not_shown_as_a_failure(page, larder):

@@ -41,7 +41,7 @@ def test_each_key_sees_the_names_that_it_may_list(writable):
         writable.s3.put_object(Bucket="lake", Key=key, Body=b"x")
         assert get(writable.s3, key) == b"x"
     writable.cli("load", "/lake/hidden")
-    writable.cli("snapshot", "create", "lake", "v", "hidden")
+    writable.cli("snapshot", "create", "lake", "v", "hidden", "--no-keep")
     hide = deny("s3:ListBucket", Condition={"StringLike": {"s3:prefix": "hidden*"}})
     ana, bob, owner = give(writable, "ana", [allow("*"), hide]), give(writable, "bob", [deny("*")]), own(writable)
     wrong = {**owner, "SecretAccessKey": "other"}

@@ -154,7 +154,7 @@ def test_every_front_end_sees_a_queued_file(lake, tmp_path):
         return (tmp_path / "out" / os.path.basename(key)).read_text()
 
     def in_snapshot(key):
-        cli("snapshot", "create", "lake", "one")
+        cli("snapshot", "create", "lake", "one", "--no-keep")
         return cli("cat", f"/lake@one/{key}").stdout
 
     views = [

@@ -35,7 +35,7 @@ def test_a_node_is_restored_from_a_backup_taken_while_it_ran(larder_on, minio, t
     node.cli("keys", "remove", "removed")
     node.cli("load", "/lake/a")
     node.cli("mount", "add", "added", f"s3://{bucket}")
-    node.cli("snapshot", "create", "disk", "v1")
+    node.cli("snapshot", "create", "disk", "v1", "--no-keep")
     upload = {"Bucket": "disk", "Key": "parted"}
     upload["UploadId"] = node.s3.create_multipart_upload(**upload)["UploadId"]
     etag = node.s3.upload_part(**upload, PartNumber=1, Body=b"a part")["ETag"]

@@ -224,7 +224,7 @@ def test_a_volume_that_would_only_seem_read_only_is_refused(cluster):
 
 def test_a_snapshot_is_a_volume(cluster):
     put(cluster, "ana/versioned", b"old")
-    larder(cluster, "snapshot", "create", "lake", "v1")
+    larder(cluster, "snapshot", "create", "lake", "v1", "--no-keep")
     put(cluster, "ana/versioned", b"new")
     cluster.start_pod("historian", "ana", data=inline("/lake@v1/ana"))
     cluster.await_pod("historian")

@@ -68,7 +68,7 @@ def test_a_snapshot_is_completed_after_sigkill(writable, proxy, stored):
 
 
 def test_a_job_recognizes_only_its_own_manifest(writable):
-    [created] = lines(writable, "snapshot", "create", "lake", "v")
+    [created] = lines(writable, "snapshot", "create", "lake", "v", "--no-keep")
     [job] = jobs(writable)
     rewind(writable, job["id"])
     assert lines(writable, "jobs", job["id"], "--follow")[0]["tally"]["files"] == 20
@@ -95,7 +95,7 @@ def test_a_stopped_snapshot_releases_its_lease_and_can_be_resumed(writable, prox
 
 def test_a_detached_snapshot_pauses_and_reports_what_changed(writable, origin, bucket, proxy):
     slow_down(proxy, "HEAD", "d/19", 6_000)
-    job = writable.cli("snapshot", "create", "lake", "v", "--detach").stdout.strip()
+    job = writable.cli("snapshot", "create", "lake", "v", "--detach", "--no-keep").stdout.strip()
     until(lambda: jobs(writable)[0]["tally"]["files"] == 19)
     writable.cli("jobs", "pause", job)
     origin.s3.put_object(Bucket=bucket, Key="d/00", Body=b"changed")
@@ -109,7 +109,7 @@ def test_a_detached_snapshot_pauses_and_reports_what_changed(writable, origin, b
 
 
 def test_what_is_refused_at_once_leaves_no_job(writable, larder_without_writes):
-    writable.cli("snapshot", "create", "lake", "v")
+    writable.cli("snapshot", "create", "lake", "v", "--no-keep")
     for flags in ([], ["--detach"]):
         assert "choose another name" in writable.cli("snapshot", "create", "lake", "v", *flags, check=False).stderr
         assert larder_without_writes.cli("snapshot", "create", "lake", "w", *flags, check=False).returncode != 0
@@ -133,7 +133,7 @@ def test_free_is_listed_repeated_after_a_crash_and_purged(writable):
 
 def test_peers_list_these_jobs_and_a_missed_node_fails_a_free(make_cluster):
     first, second = make_cluster(2, writable=["lake"]).nodes
-    first.cli("snapshot", "create", "lake", "v")
+    first.cli("snapshot", "create", "lake", "v", "--no-keep")
     until(lambda: [it["outcome"] for it in jobs(second)] == ["done"])
     second.kill()
     missed = json.loads(first.cli("--json", "free", "-r", "/lake/d/", check=False).stdout)["untold"]
@@ -190,7 +190,7 @@ def test_findings_survive_a_crash_after_the_manifest(make_larder, tmp_path):
     (top / "file").write_text("1")
     (top / "dangling").symlink_to("nowhere")
     (larder := make_larder({"lake": f"file://{top}"}, writable=["lake"])).start()
-    assert "unreadable" in larder.cli("snapshot", "create", "lake", "v", check=False).stdout
+    assert "unreadable" in larder.cli("snapshot", "create", "lake", "v", "--no-keep", check=False).stdout
     [job] = jobs(larder)
     rewind(larder, job["id"])
     until(lambda: jobs(larder)[0]["state"] == "done")
@@ -208,20 +208,20 @@ def test_freeing_one_file_is_a_job_only_if_detached(writable):
 
 
 def test_a_mistake_alerts_only_if_no_command_reported_it(writable, proxy):
-    assert "no files" in writable.cli("snapshot", "create", "lake", "e", "typo", check=False).stderr
+    assert "no files" in writable.cli("snapshot", "create", "lake", "e", "typo", "--no-keep", check=False).stderr
     slow_down(proxy, "HEAD", "d/19", 60_000)
     holder = writable.cli("snapshot", "create", "lake", "v", "--keep", "--detach").stdout.strip()
     until(lambda: jobs(writable)[-1]["tally"]["files"] == 19)
     writable.cli("jobs", "pause", holder)
     assert f"larder jobs resume {holder}" in writable.cli("snapshot", "create", "lake", "w", "--keep", check=False).stderr
-    writable.cli("snapshot", "create", "lake", "e", "unseen", "--detach")
+    writable.cli("snapshot", "create", "lake", "e", "unseen", "--detach", "--no-keep")
     until(lambda: "unseen" in writable.cli("status", check=False).stdout)
     assert writable.metric("larder_jobs_failed") == 1
 
 
 def test_a_waiting_command_is_told_of_a_shutdown(writable, proxy):
     slow_down(proxy, "HEAD", "d/19", 60_000)
-    with spawn(writable, "snapshot", "create", "lake", "v") as creating:
+    with spawn(writable, "snapshot", "create", "lake", "v", "--no-keep") as creating:
         until(lambda: [it["tally"]["files"] for it in jobs(writable)] == [19])
         writable.stop()
         assert creating.wait() != 0 and "resumes on the next start" in creating.stderr.read()

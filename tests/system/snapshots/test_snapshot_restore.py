@@ -58,7 +58,7 @@ def test_headers_and_user_metadata_come_back(larder_on, minio, protection):
         s3.put_object(Bucket=bucket, Key=key, Body=b"" if key == "empty" else b"1", **({} if key == "bare" else HEADERS))
     before = {key: described(s3, bucket, key) for key in keys}
     (larder := larder_on(minio, {"lake": f"s3://{bucket}"}, writable=["lake"])).start()
-    keep = ["--keep"] * (protection == "keep")
+    keep = {"none": ["--no-keep"], "keep": ["--keep"], "versions": []}[protection]
     larder.cli("snapshot", "create", "lake", "one", *keep)
     for name in HEADERS:
         s3.put_object(Bucket=bucket, Key=name, Body=b"1", **{it: HEADERS[it] for it in HEADERS if it != name})
@@ -74,7 +74,7 @@ def test_headers_and_user_metadata_come_back(larder_on, minio, protection):
         found = {it["path"]: it["why"] for it in lines(larder, "snapshot", "diff", "lake@one", new, exit_code=1)}
         assert sorted(found) == sorted(keys[:-1]) and found["in-place"] == "metadata label"
     for name, expected in [("lake@one", before), ("lake@two", after)]:
-        if keep:
+        if protection == "keep":
             larder.cli("rm", "/lake/in-place")
         restore(larder, name)
         assert {key: described(s3, bucket, key) for key in keys} == expected
@@ -175,7 +175,7 @@ def test_verify_names_what_the_store_shows_and_refuses_to_read(larder_on, minio,
     try:
         larder = larder_on(minio, {"lake": f"s3://{bucket}"}, writable=["lake"], environment={"AWS_ENDPOINT_URL": proxy.url})
         larder.start()
-        larder.cli("snapshot", "create", "lake", "v")
+        larder.cli("snapshot", "create", "lake", "v", "--no-keep")
         proxy.faults(*(
             {"match": {"method": "GET", "path_contains": key}, "action": {"status": {"code": code}}}
             for key, code in [("denied", 403), ("unmatched", 412)]))

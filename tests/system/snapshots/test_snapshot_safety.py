@@ -44,7 +44,7 @@ def test_kept_copies_are_verified_by_the_checksums_of_the_manifest(local, files)
 def test_a_file_that_got_its_date_back_is_another_one(local, files):
     put(files, {"a": "old"})
     os.utime(files / "a", (1, 1))
-    local.cli("snapshot", "create", "lake", "bare")
+    local.cli("snapshot", "create", "lake", "bare", "--no-keep")
     local.cli("snapshot", "create", "lake", "kept", "--keep")
     put(files, {"a": "new"})
     os.utime(files / "a", (1, 1))
@@ -55,13 +55,13 @@ def test_a_file_that_got_its_date_back_is_another_one(local, files):
 
 def test_a_name_stays_taken_where_the_manifest_was_wiped(local, make_larder, files):
     put(files, {"a": "old", "b": "old"})
-    local.cli("snapshot", "create", "lake", "v")
+    local.cli("snapshot", "create", "lake", "v", "--no-keep")
     local.cli("cat", "/lake@v/a")
     shutil.rmtree(files / PLACE)
     put(files, {"a": "newer", "b": "newer"})
-    assert "choose another name" in refusal(local, "snapshot", "create", "lake", "v")
+    assert "choose another name" in refusal(local, "snapshot", "create", "lake", "v", "--no-keep")
     (other := make_larder(local.mounts, writable=["lake"])).start()
-    other.cli("snapshot", "create", "lake", "v")
+    other.cli("snapshot", "create", "lake", "v", "--no-keep")
     local.stop()
     local.start()
     assert "differs from the one this node read" in refusal(local, "cat", "/lake@v/b")
@@ -172,7 +172,7 @@ def test_another_writer_is_no_other_schema(local, files):
         "s": ["a"], "n": [1], "d": [datetime.date.min], "t": [datetime.datetime.min], "m": [decimal.Decimal("1." + "1" * 20)],
         "u": pyarrow.array([1], pyarrow.uint8()), "in": [{"l": [1.5]}], "day": [datetime.date.min]})
     pyarrow.parquet.write_table(table, files / "0.parquet")
-    local.cli("snapshot", "create", "lake", "v")
+    local.cli("snapshot", "create", "lake", "v", "--no-keep")
     duckdb.sql(f"copy (select * replace (1::int as day) from '{files}/0.parquet') to '{files}/1.parquet'")
     assert lines(local, "snapshot", "diff", "lake@v", "lake", exit_code=1)[1:] == [
         {"what": "schema", "path": "", "why": "-day INT32 (Date), +day INT32"}]

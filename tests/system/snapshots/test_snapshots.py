@@ -54,7 +54,7 @@ def test_it_has_the_pages_and_the_rights_of_its_mount(writable, origin, bucket, 
     origin.s3.put_object(Bucket=bucket, Key="d/unknown", Body=b"u")
     assert all(code(writable.s3.get_object, Bucket="lake", Key=key) == body for key, body in FILES.items())
     before = len(proxy.log.read_text().splitlines())
-    writable.cli("snapshot", "create", "lake", "v", "d")
+    writable.cli("snapshot", "create", "lake", "v", "d", "--no-keep")
     asked = [json.loads(it)["path"] for it in proxy.log.read_text().splitlines()[before:]]
     assert [it for it in asked if "/d/" in it] == [f"/{bucket}/d/unknown"]
     s3 = client(writable, give(writable, "ana", [allow("*", "lake/*"), deny("*", "lake/d/b")]))
@@ -83,7 +83,7 @@ def test_what_changes_meanwhile_is_named(writable, origin, bucket, proxy):
     for key in "abc":
         origin.s3.put_object(Bucket=bucket, Key=key, Body=b"1")
     proxy.delay(delay_ms=1500)
-    command = [BINARIES / "larder", "--state", writable.state, "--json", "snapshot", "create", "lake", "v"]
+    command = [BINARIES / "larder", "--state", writable.state, "--json", "snapshot", "create", "lake", "v", "--no-keep"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as making:
         until(lambda: "max-keys=1000" in proxy.log.read_text())
         origin.s3.put_object(Bucket=bucket, Key="b", Body=b"2")
@@ -101,7 +101,7 @@ def test_many_blocks_schemas_and_a_manifest_that_was_changed(make_larder, tmp_pa
     for name, columns in {"a": {"n": [1]}, "b": {"n": [1.5], "m": [1]}}.items():
         pyarrow.parquet.write_table(pyarrow.table(columns), body := io.BytesIO())
         fill(larder, {f"t/day={name}/0.parquet": body.getvalue()})
-        larder.cli("snapshot", "create", "lake", name)
+        larder.cli("snapshot", "create", "lake", name, "--no-keep")
     assert lines(larder, "snapshot", "diff", "lake@a", "lake@b", exit_code=1)[1:] == [
         {"what": "schema", "path": "t/", "why": "-n INT64, +n DOUBLE, +m INT64"}]
     pages = larder.s3.get_paginator("list_objects").paginate(Bucket="lake--a", Delimiter="/", MaxKeys=700)
@@ -115,7 +115,7 @@ def test_many_blocks_schemas_and_a_manifest_that_was_changed(make_larder, tmp_pa
 
 def test_a_sample_is_read_from_the_store(writable, proxy):
     fill(writable, {str(at): bytes(10_000) for at in range(100)})
-    writable.cli("snapshot", "create", "lake", "v")
+    writable.cli("snapshot", "create", "lake", "v", "--no-keep")
     proxy.reset()
     count = len(lines(writable, "verify", "/lake@v", "--sample", "30%"))
     assert 5 < count < 60 and proxy.bytes() // 10_000 == count

@@ -92,7 +92,7 @@ def test_a_snapshot_by_versions_reads_what_was_replaced(lake):
     for name, content in files.items():
         lake.put(name, content)
     larder = lake.start()
-    larder.cli("snapshot", "create", "lake", "then")
+    larder.cli("snapshot", "create", "lake", "then", "--no-keep")
     lake.put("changed", b"other")
     lake.server.s3.delete_object(Bucket=lake.bucket, Key="gone")
     read = {name: code(larder.s3.get_object, Bucket="lake--then", Key=name) for name in files}
@@ -148,7 +148,7 @@ def test_sync_deletes_nothing_for_the_order_of_a_long_listing(lake, tmp_path):
     larder, local = lake.start(), write_tree(tmp_path / "to", {"part.txt": b"", "stale": b""})
     larder.cli("sync", "/lake/from", f"file://{local}", "--delete")
     assert differing(read_tree(local), files) == []
-    larder.cli("snapshot", "create", "lake", "all", "from/")
+    larder.cli("snapshot", "create", "lake", "all", "from/", "--no-keep")
     pages = larder.s3.get_paginator("list_objects_v2").paginate(Bucket="lake--all")
     assert [it["Key"] for page in pages for it in page["Contents"]] == [f"from/{it}" for it in sorted(names)]
 

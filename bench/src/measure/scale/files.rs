@@ -47,7 +47,7 @@ pub(super) fn measure(plan: &Plan, files: u64) -> Result<Vec<Row>> {
         &["free", "--recursive", &directory],
         &["purge", &directory],
         // A million files at most. It asks the store for the attributes of each.
-        &["snapshot", "create", "written", "some", "tree/0000"],
+        &["snapshot", "create", "written", "some", "tree/0000", "--no-keep"],
         &["free", "--recursive", "/bench/tree/"],
     ] {
         rows.push(row(&case(&arguments.join(" ")), "s", run(larder.command().args(arguments))?));

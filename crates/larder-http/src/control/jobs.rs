@@ -136,17 +136,17 @@ fn to_load_line(report: JobReport) -> LoadLine {
     }
 }
 
-/// Evicts a file or a prefix from the cache, and replies when the eviction is complete. A prefix is
+/// Evicts a file or a directory from the cache, and replies when that is complete. A directory is
 /// evicted by a job.
 pub(crate) async fn free(call: Call, JsonBody(body): JsonBody<FreeBody>) -> JsonReply<FreeReply> {
-    let FreeBody { path, recursive } = body;
+    let FreeBody { path, recursive, unpin } = body;
     // Require a `/mount/key` path. Other jobs also accept `file://` URIs, but eviction does not.
     let parsed: Path = path.parse()?;
-    if !recursive {
+    if !recursive && !unpin {
         let request = FreeRequest { path: parsed, recursive };
         return Ok(Json(call.context.filesystem.free(&call.caller, request).await?));
     }
-    let spec = JobSpec::new(JobKind::Free { path, recursive });
+    let spec = JobSpec::new(JobKind::Free { path, recursive, unpin });
     let started = call.audit.job(call.context.jobs.start(uid(&call.caller), spec).await?);
     Ok(Json(free_reply(call.context.jobs.wait(&started.job.id).await?)))
 }

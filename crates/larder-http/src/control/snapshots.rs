@@ -31,6 +31,7 @@ struct Creation {
     snapshot: MountName,
     path: String,
     keep: bool,
+    no_keep: bool,
     at: Option<larder_core::UnixMillis>,
 }
 
@@ -41,11 +42,13 @@ pub(super) async fn handle_request(
     let Call { context, caller, audit } = call;
     let snapshots = context.snapshots()?;
     let mut lines = match body {
-        SnapshotRequest::Create { snapshot, path, keep, at } => {
+        SnapshotRequest::Create { snapshot, path, keep, no_keep, at } => {
             let jobs = context.jobs;
             let audit = audit.clone();
             let uid = uid(&caller);
-            Creation { jobs, snapshots, audit, uid, snapshot, path, keep, at }.events().boxed()
+            Creation { jobs, snapshots, audit, uid, snapshot, path, keep, no_keep, at }
+                .events()
+                .boxed()
         }
         request => snapshots.submit(request).boxed(),
     };
@@ -76,13 +79,13 @@ impl Creation {
     }
 
     async fn run(self, events: &mpsc::Sender<SnapshotEvent>) -> larder_core::Result<()> {
-        let Self { jobs, snapshots, audit, uid, snapshot, path, keep, at } = self;
+        let Self { jobs, snapshots, audit, uid, snapshot, path, keep, no_keep, at } = self;
         let snapshot = SnapshotName::parse(&snapshot)?;
         let path = format!("/{}/{path}", snapshot.origin());
         let name = snapshot.label().to_owned();
         let spec = JobSpec {
             reports_files: true,
-            ..JobSpec::new(JobKind::Snapshot { path, name, keep, at })
+            ..JobSpec::new(JobKind::Snapshot { path, name, keep, no_keep, at })
         };
         let id = audit.job(jobs.start(uid, spec).await?).job.id;
         let mut chunks = jobs.files(&id)?;

@@ -3,6 +3,8 @@
 
 /** Counts refreshes, so that a response superseded by a later request is ignored. */
 let latestRefresh = 0;
+/** Counts sign-outs, so that nothing is shown that was requested with a key that has been cleared. */
+let signOuts = 0;
 
 /** @returns {Promise<void>} */
 async function refresh() {
@@ -60,14 +62,21 @@ function followUrl() {
 /** @param {string} reason @returns {Promise<void>} */
 function clearKey(reason) {
   signer = null;
-  for (const id of [...Object.keys(SECTIONS), "snapshots", "datasets", "explained"]) show(byId(id));
+  signOuts++;
+  for (const id of [...Object.keys(SECTIONS), "snapshots", "datasets", "explained", "jobs-error", "mount", "node"]) show(byId(id));
+  byId("path").value = "";
+  document.title = "Larder";
+  document.body.classList.remove("has-key", "is-owner");
+  hideCursor();
   show(byId("key-error"), reason);
   return refresh();
 }
 
 /** Shows a result, or its error message. @param {string} id @param {Promise<Part>} result */
 async function showResult(id, result) {
-  show(byId(id), await result.catch((error) => styled("bad", error.message)));
+  const signOutsBefore = signOuts;
+  const part = await result.catch((error) => styled("bad", error.message));
+  if (signOuts === signOutsBefore) show(byId(id), part);
 }
 
 /** Listing snapshots costs store requests, so it is not refreshed automatically. */
@@ -80,21 +89,27 @@ const DATASETS_MAX = 12;
 async function measure(paths) {
   /** @type {[string, Api["Dataset"] | Error][]} */
   const rows = [];
-  for (const path of paths.slice(0, DATASETS_MAX)) rows.push([path, await callApi(`dataset?path=${uriEncode(path)}`).catch((error) => error)]);
+  for (const path of paths.slice(0, DATASETS_MAX)) {
+    if (signer) rows.push([path, await callApi(`dataset?path=${uriEncode(path)}`).catch((error) => error)]);
+  }
   return element("div", {}, datasets(rows), paths.length > rows.length ? `And ${paths.length - rows.length} more.` : "");
 }
 
 const listDatasets = () => showResult("datasets", callApi("datasets").then(measure));
 
+/** Larder refuses to evict pinned files without `unpin`. @param {string} path @param {{unpin: boolean}} options */
+async function free(path, { unpin }) {
+  const { bytes, untold } = await callApi("free", { path, recursive: true, unpin });
+  if (signer) listDatasets();
+  return element("p", {}, `${size(bytes)} freed.`, untold ? ` Unreachable nodes: ${untold.join(", ")}.` : "");
+}
+
 /** The handler for each button of the path form. @type {Record<string, (path: string) => Promise<Part>>} */
 const ACTIONS = {
   explain: (path) => callApi(`explain?path=${uriEncode(path)}`).then(explanation, (error) => (error.cause === 409 ? measure([path]) : Promise.reject(error))),
   load: async (path) => element("p", {}, `Job ${(await callApi("load", { path })).id} started loading this path.`),
-  async free(path) {
-    const isDirectory = path.endsWith("/") || (await callApi(`explain?path=${uriEncode(path)}`).then(() => false, (error) => error.cause === 409));
-    const { bytes, untold } = await callApi("free", { path: isDirectory ? path.replace(/\/?$/, "/") : path, recursive: isDirectory });
-    return element("p", {}, `${size(bytes)} freed.`, untold ? ` Unreachable nodes: ${untold.join(", ")}.` : "");
-  },
+  free: (path) => free(path, { unpin: false }),
+  unpin: async (path) => (confirm(`Release all pins at and below ${path}, including those of other teams, and evict the files?`) ? free(path, { unpin: true }) : ""),
 };
 
 byId("insecure").hidden = isSecureContext;

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder free`: evicts a file or a prefix from the caches of all nodes. The worker does the
+//! `larder free`: evicts a file or a directory from the caches of all nodes. The worker does the
 //! eviction and notifies its peers. Each peer that does not confirm is a failure of the job.
+//!
+//! Somebody else may rely on a pin, so a directory with pinned files is evicted only on request.
 
 use larder_async_trait::async_trait;
 use larder_client::message::{FreeReply, FreeRequest};
@@ -9,22 +11,57 @@ use larder_protocol::wire::job::{JobCounters, JobError, JobOptions, JobReport};
 
 use crate::{
     kinds::kind::{Kind, Operation, Properties, RetryScope, Work, reject_all_options},
+    state::pins::is_within,
     task::{
         context::{JobContext, caller},
         progress::Progress,
     },
 };
 
+/// The most pins that a refusal names.
+const PINS_NAMED_MAX: usize = 5;
+
 #[derive(Clone)]
 pub(super) struct Free {
     pub(super) path: String,
     pub(super) recursive: bool,
+    pub(super) unpin: bool,
 }
 
 /// Returns the result of a `free` job that ran to completion.
 pub fn free_reply(report: JobReport) -> FreeReply {
     let JobCounters { files, bytes, errors, .. } = report.counters;
     FreeReply { files, bytes, unconfirmed: errors.into_iter().map(|error| error.path).collect() }
+}
+
+impl Free {
+    /// Rejects the eviction of a directory that has pinned files, unless that was requested.
+    fn check_pins(&self, context: &JobContext) -> Result<()> {
+        if self.unpin && !self.recursive {
+            return Err(Error::invalid("--unpin only applies with --recursive"));
+        }
+        if self.unpin || !self.recursive {
+            return Ok(());
+        }
+        let path: Path = self.path.parse()?;
+        let overlaps = |pin: Path| is_within(&pin, &path) || is_within(&path, &pin);
+        let mut pins: Vec<_> = context.pins.list().into_iter().map(|(pin, _)| pin.path).collect();
+        pins.retain(|pin| pin.parse().is_ok_and(overlaps));
+        if pins.is_empty() {
+            return Ok(());
+        }
+        pins.sort();
+        let more = match pins.len().saturating_sub(PINS_NAMED_MAX) {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        pins.truncate(PINS_NAMED_MAX);
+        Err(Error::invalid(format!(
+            "nothing was freed, because {path} has pinned files: {}{more}; --unpin evicts them \
+             too, and releases the pins at and below that path",
+            pins.join(", ")
+        )))
+    }
 }
 
 #[async_trait]
@@ -45,7 +82,8 @@ impl Kind for Free {
     }
 
     async fn validate(&self, context: &JobContext) -> Result<()> {
-        context.filesystem.mount(&self.path.parse::<Path>()?.mount).map(drop)
+        context.filesystem.mount(&self.path.parse::<Path>()?.mount)?;
+        self.check_pins(context)
     }
 
     fn open(&self, _context: &JobContext) -> Result<Work> {
@@ -59,15 +97,10 @@ impl Operation for Free {
         let request = FreeRequest { path: self.path.parse()?, recursive: self.recursive };
         let grant = caller(&context.job);
         progress.checkpoint().await?;
-        if self.recursive {
-            let Path { mount, key } = &request.path;
-            // Eviction goes by prefix, but the pin of `/data2` is not below `/data`.
-            let directory = key.as_str().trim_end_matches('/');
-            let is_freed = |pin: &Path| {
-                let is_below = format!("{}/", pin.key).starts_with(&format!("{directory}/"));
-                pin.mount == *mount && (directory.is_empty() || is_below)
-            };
-            context.pins.release(is_freed).await?;
+        // A job that is resumed may find pins that were made after its start.
+        self.check_pins(context)?;
+        if self.unpin {
+            context.pins.release(|pin| is_within(pin, &request.path)).await?;
         }
         let FreeReply { files, bytes, unconfirmed } = tokio::select! {
             freed = context.filesystem.free(&grant, request) => freed?,

@@ -25,9 +25,9 @@ pub(crate) fn of(work: &JobKind) -> Box<dyn kind::Kind> {
         JobKind::Check { .. } => Box::new(check::Check),
         JobKind::Remove { path } => Box::new(remove::Remove { path }),
         JobKind::Leave => Box::new(leave::Leave),
-        JobKind::Free { path, recursive } => Box::new(free::Free { path, recursive }),
-        JobKind::Snapshot { path, name, keep, at } => {
-            Box::new(snapshot::CreateSnapshot { path, name, keep, at })
+        JobKind::Free { path, recursive, unpin } => Box::new(free::Free { path, recursive, unpin }),
+        JobKind::Snapshot { path, name, keep, no_keep, at } => {
+            Box::new(snapshot::CreateSnapshot { path, name, keep, no_keep, at })
         }
     }
 }

@@ -15,7 +15,7 @@ use larder_protocol::wire::job::{
     FileResult, JobError, JobKind, JobOptions, JobReport, JobState, ResultCode,
 };
 use larder_snapshots::{
-    CreationObserver, Finding, NewSnapshot, SnapshotInfo, Snapshots, is_lease_refusal,
+    CreationObserver, Finding, NewSnapshot, Protection, SnapshotInfo, Snapshots, is_lease_refusal,
 };
 
 use crate::{
@@ -37,6 +37,7 @@ pub(super) struct CreateSnapshot {
     pub(super) path: String,
     pub(super) name: String,
     pub(super) keep: bool,
+    pub(super) no_keep: bool,
     pub(super) at: Option<UnixMillis>,
 }
 
@@ -58,6 +59,22 @@ pub fn snapshot_finding(line: FileResult) -> Finding {
     Finding { what: what.to_owned(), path: key.to_owned(), why: line.why.unwrap_or_default() }
 }
 
+impl CreateSnapshot {
+    /// Returns the parameters of an attempt that starts at `created`.
+    fn attempt(&self, created: UnixMillis) -> Result<NewSnapshot> {
+        let Path { mount, key } = self.path.parse()?;
+        let protection = match (self.keep, self.no_keep) {
+            (true, true) => return Err(Error::invalid("--keep excludes --no-keep; omit one")),
+            (true, false) => Protection::Copies,
+            // A snapshot of a past time consists of old versions, and has no copies to choose.
+            (false, false) if self.at.is_none() => Protection::StoreHistory,
+            (false, _) => Protection::Optional,
+        };
+        let name = SnapshotName::new(&mount, &self.name)?;
+        Ok(NewSnapshot { name, path: key.as_str().to_owned(), protection, created, at: self.at })
+    }
+}
+
 #[async_trait]
 impl Kind for CreateSnapshot {
     fn properties(&self) -> Properties {
@@ -76,25 +93,25 @@ impl Kind for CreateSnapshot {
     }
 
     async fn validate(&self, context: &JobContext) -> Result<()> {
-        let name = SnapshotName::new(&self.path.parse::<Path>()?.mount, &self.name)?;
+        let new = self.attempt(context.job.began)?;
         let snapshots = context.snapshot_service()?;
         let late = || {
             Error::unavailable(format!(
                 "the store of mount {} did not respond within {} s, so no snapshot was \
                      started; see `larder status`",
-                name.origin(),
+                new.name.origin(),
                 VALIDATION_TIMEOUT.as_secs()
             ))
         };
         let clock = context.filesystem.clock();
-        clock.timeout(VALIDATION_TIMEOUT, snapshots.check_creation(&name)).await.ok_or_else(late)?
+        clock.timeout(VALIDATION_TIMEOUT, snapshots.check_creation(&new)).await.ok_or_else(late)?
     }
 
     fn is_reported_mistake(&self, report: &JobReport) -> bool {
         let is_mistake = |error: &JobError| match error.kind {
             ErrorKind::NotFound | ErrorKind::NotADirectory => report.files_found == 0,
-            ErrorKind::AlreadyExists => true,
-            ErrorKind::Invalid | ErrorKind::Unsupported => self.at.is_some(),
+            ErrorKind::AlreadyExists | ErrorKind::Invalid => true,
+            ErrorKind::Unsupported => self.at.is_some(),
             _ => is_lease_refusal(&error.why),
         };
         // A per-file report shows that a CLI command is waiting for the job, since only such a
@@ -111,7 +128,7 @@ impl Kind for CreateSnapshot {
 impl Operation for CreateSnapshot {
     async fn run(&self, context: &JobContext, progress: &Progress) -> Result<()> {
         let snapshots = context.snapshot_service()?;
-        let Path { mount, key } = self.path.parse::<Path>()?;
+        let mount = self.path.parse::<Path>()?.mount;
         let name = SnapshotName::new(&mount, &self.name)?;
         progress.checkpoint().await?;
         let info = match written_earlier(&snapshots, &name, progress).await? {
@@ -125,10 +142,7 @@ impl Operation for CreateSnapshot {
                 progress.begin_attempt().await?;
                 let created = context.filesystem.clock().now();
                 let observer = JobObserver { context, progress, mount: &mount, created };
-                let path = key.as_str().to_owned();
-                let new =
-                    NewSnapshot { name: name.clone(), path, keep: self.keep, created, at: self.at };
-                let result = snapshots.create(new, &observer).await;
+                let result = snapshots.create(self.attempt(created)?, &observer).await;
                 result.map_err(|error| name_lease_holder(error, &mount, progress))?;
                 snapshots.describe(&name).await?
             }

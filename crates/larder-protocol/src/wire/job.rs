@@ -87,13 +87,16 @@ pub enum JobKind {
     },
     /// Hand over the node's cached data, then shut the node down.
     Leave,
-    /// Evict a file, or all files with a key prefix, from the caches of all nodes.
+    /// Evict a file, or all files below a directory, from the caches of all nodes.
     Free {
         /// `/mount/key`.
         path: String,
-        /// Whether to evict every key that starts with the path's key.
+        /// Whether to evict the files below the path too.
         #[serde(default)]
         recursive: bool,
+        /// Whether to evict pinned files, and to release the pins at and below the path.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        unpin: bool,
     },
     /// Create a snapshot.
     Snapshot {
@@ -104,6 +107,9 @@ pub enum JobKind {
         /// Whether to make a server-side copy of each file.
         #[serde(default)]
         keep: bool,
+        /// Whether the snapshot may have files that it loses when they change.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        no_keep: bool,
         /// The past time whose versions the snapshot has.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         at: Option<UnixMillis>,

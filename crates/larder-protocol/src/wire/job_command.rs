@@ -21,8 +21,9 @@ impl JobKind {
             Self::Check { path } => ("check", vec![path]),
             Self::Scan { path } => ("verify", vec![path]),
             Self::Leave => ("leave", Vec::new()),
-            Self::Free { path, recursive: false } => ("free", vec![path]),
-            Self::Free { path, recursive: true } => ("free -r", vec![path]),
+            Self::Free { path, recursive: false, .. } => ("free", vec![path]),
+            Self::Free { path, unpin: false, .. } => ("free -r", vec![path]),
+            Self::Free { path, unpin: true, .. } => ("free -r --unpin", vec![path]),
             Self::Snapshot { path, .. } => ("snapshot create", vec![path]),
         }
     }
@@ -32,9 +33,11 @@ impl fmt::Display for JobKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verb, paths) = self.command_line();
         f.write_str(verb)?;
-        if let Self::Snapshot { path, name, keep, .. } = self {
+        if let Self::Snapshot { path, name, keep, no_keep, .. } = self {
             let mount = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-            return write!(f, " {mount} {name} {path}{}", if *keep { " --keep" } else { "" });
+            let keep = if *keep { " --keep" } else { "" };
+            let no_keep = if *no_keep { " --no-keep" } else { "" };
+            return write!(f, " {mount} {name} {path}{keep}{no_keep}");
         }
         paths.iter().try_for_each(|path| write!(f, " {path}"))
     }

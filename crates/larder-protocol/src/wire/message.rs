@@ -198,12 +198,12 @@ pub struct LoadReply {
     pub not_kept_bytes: u64,
 }
 
-/// A request to evict a file, or everything below a prefix, from the cache.
+/// A request to evict a file, or everything below a directory, from the cache.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct FreeRequest {
-    /// The file, or with `recursive` the raw key prefix.
+    /// The file or, with `recursive`, the directory.
     pub path: Path,
-    /// Whether to evict every key that starts with the path's key.
+    /// Whether to evict all that [`Path::covers`].
     pub recursive: bool,
 }
 

@@ -15,10 +15,11 @@ use crate::{
 };
 
 impl MountedStore {
-    /// Returns whether the store is known to be an S3 bucket without versioning.
-    pub async fn is_unversioned(&self) -> bool {
-        let Ok((s3, _)) = self.s3() else { return false };
-        matches!(s3.is_versioned().await, Ok(false))
+    /// Returns whether the versioning of an S3 bucket is enabled.
+    pub async fn is_versioned(&self) -> Result<bool> {
+        let (s3, share) = self.s3()?;
+        let ask = || s3.is_versioned();
+        share.with_retries(&Priority::new(Urgency::Bulk), Access::Read(""), ask).await
     }
 
     /// Returns whether the bucket has a lifecycle rule that erases old versions below `prefix`.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The `free` request: drops the cached data of a file or prefix without contacting the store.
+//! The `free` request: drops the cached data of a file or directory, without a store request.
 
 use std::sync::Arc;
 
@@ -83,7 +83,11 @@ impl Evictor {
             let Some((last, _)) = found.last() else { return Ok(reply) };
             after = Some(last.clone());
             for (key, known) in found {
-                self.free_one(mount, &Path::new(name.clone(), key), &known, &mut reply)?;
+                let file = Path::new(name.clone(), key);
+                // The keys with the prefix `train` include those of the directory `train-v2`.
+                if request.path.covers(&file) {
+                    self.free_one(mount, &file, &known, &mut reply)?;
+                }
             }
         }
         Ok(reply)

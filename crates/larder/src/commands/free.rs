@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder free PATH [--recursive] [--detach]`.
+//! `larder free PATH [--recursive] [--unpin] [--detach]`.
 
 use std::path::Path;
 
@@ -16,11 +16,11 @@ use crate::{
 
 pub(super) async fn run(state: &Path, options: &Free, format: Format) -> CliResult {
     let path = options.path.clone();
-    let recursive = options.recursive;
+    let Free { recursive, unpin, .. } = *options;
     if options.detach {
-        return start_detached(state, JobKind::Free { path, recursive }, format).await;
+        return start_detached(state, JobKind::Free { path, recursive, unpin }, format).await;
     }
-    let body = FreeBody { path, recursive };
+    let body = FreeBody { path, recursive, unpin };
     let freed: FreeReply = server::post(state, "/v1/free", &body).await?;
     let printed = match format {
         Format::Json => output::json(&freed),
@@ -38,7 +38,8 @@ pub(super) async fn run(state: &Path, options: &Free, format: Format) -> CliResu
 }
 
 async fn print_result(state: &Path, options: &Free, freed: &FreeReply) -> CliResult {
-    if freed.files == 0 && !options.recursive {
+    // The marker of a directory counts as a file, but none of the directory's files was freed.
+    if (freed.files == 0 || options.path.ends_with('/')) && !options.recursive {
         let path = options.path.trim_end_matches('/');
         let mut message = format!("larder: nothing is cached for {path}");
         if is_directory(state, &options.path.parse()?).await {

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder snapshot`.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use larder_control::{
     ControlClient,
     job::{CopySpec, JobKind},
 };
-use larder_core::{ByteSize, Clock, Error, MountName, SnapshotName, path::SNAPSHOTS};
+use larder_core::{ByteSize, Error, MountName, SnapshotName, path::SNAPSHOTS};
 use larder_snapshots::{Finding, RemovalPlan, SnapshotEvent, SnapshotInfo, SnapshotRequest};
 
 use super::{
@@ -43,20 +43,18 @@ fn relative_to_mount<'a>(mount: &str, path: &'a str) -> &'a str {
 
 pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) -> CliResult {
     let request = match command {
-        SnapshotCommand::Create { mount, name, path, keep, at, detach } => {
+        SnapshotCommand::Create { mount, name, path, keep, no_keep, at, detach } => {
             let [mount, name, path] = split_target(&mount, &name, &path)?.map(str::to_owned);
             let mount = parse_mount_name(&mount)?;
             let snapshot = SnapshotName::new(&mount, &name)?.mount_name().clone();
             let path = format!("{}/", path.trim_end_matches('/'));
             let path = relative_to_mount(mount.as_str(), &path).to_owned();
-            if !keep && at.is_none() {
-                advise_keep(state, &snapshot).await;
-            }
             if detach {
-                let work = JobKind::Snapshot { path: format!("/{mount}/{path}"), name, keep, at };
+                let path = format!("/{mount}/{path}");
+                let work = JobKind::Snapshot { path, name, keep, no_keep, at };
                 return start_detached(state, work, format).await;
             }
-            SnapshotRequest::Create { snapshot, path, keep, at }
+            SnapshotRequest::Create { snapshot, path, keep, no_keep, at }
         }
         SnapshotCommand::List { mount } => SnapshotRequest::List(parse_mount_name(&mount)?),
         SnapshotCommand::Show { snapshot } => SnapshotRequest::Show(parse_mount_name(&snapshot)?),
@@ -108,22 +106,6 @@ fn split_target<'a>(target: &'a str, name: &'a str, path: &'a str) -> Result<[&'
         _ => Err(Error::invalid(
             "give one name and at most one directory: `larder snapshot create /MOUNT/PATH NAME`",
         )),
-    }
-}
-
-/// Warns of a store without versions before the name is used up. A user at a terminal can stop.
-async fn advise_keep(state: &Path, snapshot: &MountName) {
-    let request = SnapshotRequest::Versioning(snapshot.clone());
-    let check = send_request(state, &request, Format::Text, |_| Ok(()));
-    let checked = tokio::time::timeout(Duration::from_secs(3), check);
-    if let Ok(Err(CliError { exit: Exit::Failed, message, .. })) = checked.await {
-        output::warning(format!(
-            "{message}; without --keep, the snapshot loses each file that changes"
-        ));
-        if output::stderr_is_terminal() {
-            output::message("Starting in 5 seconds; press Ctrl-C to add --keep.");
-            Clock::system().sleep(Duration::from_secs(5)).await;
-        }
     }
 }
 
