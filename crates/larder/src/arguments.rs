@@ -181,8 +181,8 @@ pub(crate) enum Command {
     /// Erase the cached data and metadata of a path, on all nodes.
     ///
     /// Removes the cached data and metadata of a file or directory, and prints a receipt. Files in
-    /// the store are not affected.
-    Purge(PathArg),
+    /// the store are not affected. Exits with 1 if a snapshot keeps copies of them.
+    Purge(Purge),
     /// Validate, show, document or import the configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -213,6 +213,16 @@ pub(crate) enum Command {
 pub(crate) struct PathArg {
     /// Path in a mount, as `/mount/key`.
     pub(crate) path: String,
+}
+
+/// Arguments of `purge`.
+#[derive(Debug, Args)]
+pub(crate) struct Purge {
+    /// File or directory, as `/mount/key`.
+    pub(crate) path: String,
+    /// Succeed even if snapshots keep copies of the files, or can't be checked.
+    #[arg(long)]
+    pub(crate) ignore_snapshots: bool,
 }
 
 /// Arguments of `explain`.

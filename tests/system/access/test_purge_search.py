@@ -102,10 +102,10 @@ def test_nothing_stays_after_every_kind_of_read_and_write(larder_on, minio, peop
     node.start()
     begun_since = begin_upload(node, f"{home}/open too")
 
-    node.cli("purge", PURGED)
+    done = node.cli("purge", PURGED, check=False)
     assert not traces(node)
-    warning = node.cli("purge", PURGED).stderr
-    assert "lake@kept" in warning and "lake@plain" not in warning
+    assert done.returncode == 1 and "lake@kept" in done.stderr and "lake@plain" not in done.stderr
+    assert "lake@kept" in node.cli("purge", PURGED, "--ignore-snapshots").stderr
     assert not node.cli("purge", "/lake/peop").stderr
 
     # What is left works on, and leads to no trace later.

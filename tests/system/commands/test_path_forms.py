@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Commands accept S3 URIs, store URIs and paths under the mount point, and refuse ambiguous ones."""
 
-import os
 import subprocess
 
 import pytest
@@ -83,11 +82,8 @@ def test_changes_reach_the_files_that_were_named(mounted, tmp_path):
 def test_ambiguous_and_overlapping_paths_change_nothing(mounted):
     larder, stores = mounted()
     lake, before = larder.fuse / "lake", files(stores)
-    terminal, typed = os.openpty()
     for command in [["rm", "-r", "logs"], ["rm", "logs/x"], ["purge", "logs"], ["mv", "logs/x", "/lake/y"]]:
-        assert "is ambiguous; write /logs" in run(larder, *command, cwd=lake, code=2, stdin=typed).stderr
-    os.close(terminal)
-    os.close(typed)
+        assert "is ambiguous; write /logs" in run(larder, *command, cwd=lake, code=2).stderr
     assert "is ambiguous" in run(larder, "mv", "a", "logs", cwd=lake / "d", code=2).stderr
     assert "`..`" in run(larder, "rm", "-r", "d/../logs", cwd=lake, code=2).stderr
     run(larder, "rm", "-r", larder.fuse, code=2)
@@ -96,9 +92,6 @@ def test_ambiguous_and_overlapping_paths_change_nothing(mounted):
     assert files(stores) == before
     read = run(larder, "cat", "logs/x", cwd=lake)
     assert read.stdout == "logs/x" and "write /lake/logs/x" in read.stderr
-    # In a script, the bare name means the mount, as in earlier releases.
-    assert "write /lake/logs/x" in run(larder, "rm", "logs/x", cwd=lake).stderr
-    assert before.keys() - files(stores).keys() == {"logs/x"}
 
 
 def test_a_relative_path_confines_a_snapshot_and_a_restore(mounted):
@@ -165,7 +158,10 @@ def test_a_mount_name_wins_over_the_mount_point(mounted):
     twin = stores / path.relative_to("/")
     twin.parent.mkdir(parents=True)
     twin.write_text("twin")
-    assert "write /lake/d/a" in run(larder, "rm", path).stderr
+    read = run(larder, "cat", path)
+    assert read.stdout == "twin" and "write /lake/d/a" in read.stderr
+    assert f"write s3:/{path}" in run(larder, "rm", path, code=2).stderr
+    run(larder, "rm", f"s3:/{path}")
     assert not twin.exists() and (stores / "lake/d/a").exists()
 
 

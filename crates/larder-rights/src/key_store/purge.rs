@@ -48,7 +48,7 @@ pub struct PurgeReceipt {
     pub time: UnixMillis,
     /// The result for each node, starting with the node that received the request.
     pub nodes: Vec<NodeReceipt>,
-    /// One warning for each snapshot that still holds the data in the store.
+    /// A message for each snapshot that still holds the data in the store, or may do so.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -67,10 +67,11 @@ pub struct NodeReceipt {
 }
 
 impl PurgeReceipt {
-    /// Returns whether every node confirmed the purge and retains no data.
+    /// Returns whether every node confirmed the purge, and no node or snapshot retains data.
     pub fn is_complete(&self) -> bool {
         let is_clean = |it: &PurgeResult| it.unsaved.is_empty() && it.remaining.is_empty();
-        self.nodes.iter().all(|node| node.purged.as_ref().is_some_and(is_clean))
+        self.warnings.is_empty()
+            && self.nodes.iter().all(|node| node.purged.as_ref().is_some_and(is_clean))
     }
 }
 

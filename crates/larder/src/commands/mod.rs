@@ -161,7 +161,7 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
             MountRequest::Standalone(it) => block_on(standalone::mount(it, &everywhere, sources)),
         },
         Command::Keys(subcommand) => block_on(keys::run(&state()?, subcommand, format)),
-        Command::Purge(args) => block_on(purge::run(&state()?, &args.path, format)),
+        Command::Purge(args) => block_on(purge::run(&state()?, &args, format)),
         Command::Pins(it) => block_on(datasets::pins(&state()?, it.release, format)),
         Command::Rules { change } => block_on(datasets::rules(&state()?, change, format)),
         Command::Explain(it) if it.key.is_some() => {

@@ -12,18 +12,21 @@ use super::{
     server,
 };
 use crate::{
+    arguments::Purge,
     exit::{CliError, CliResult},
     output::{self, Format},
 };
 
-pub(super) async fn run(state: &Path, path: &str, format: Format) -> CliResult {
-    let receipt: PurgeReceipt =
+pub(super) async fn run(state: &Path, options: &Purge, format: Format) -> CliResult {
+    let path = &options.path;
+    let mut receipt: PurgeReceipt =
         server::post_long_running(state, "/v1/purge", &serde_json::json!({ "path": path })).await?;
     let printed = match format {
         Format::Json => output::json(&receipt),
         Format::Text => print_receipt(&receipt),
     };
-    receipt.warnings.iter().for_each(|it| output::message(&format!("warning: {it}")));
+    let snapshots = std::mem::take(&mut receipt.warnings);
+    snapshots.iter().for_each(|it| output::message(&format!("larder: {it}")));
     let done: Vec<_> = receipt.nodes.iter().filter_map(|node| node.purged.as_ref()).collect();
     if done.len() < receipt.nodes.len() {
         let unresponsive = receipt.nodes.iter().filter(|node| node.purged.is_none());
@@ -42,6 +45,12 @@ pub(super) async fn run(state: &Path, path: &str, format: Format) -> CliResult {
         let message = "data or file names may remain; fix the problems listed in the receipt and \
                      purge again";
         return Err(CliError::failed(message));
+    }
+    if !snapshots.is_empty() && !options.ignore_snapshots {
+        return Err(CliError::failed(
+            "the caches were purged, but snapshots may still have the data; see above, or add \
+             --ignore-snapshots",
+        ));
     }
     printed
 }

@@ -42,6 +42,15 @@ pub(super) async fn run_on_file(
     }
 }
 
+/// Rejects a directory that is written with a slash. A command for one file would otherwise work on
+/// the directory's marker, and report success although it has left all files alone.
+pub(super) async fn refuse_directory(state: &Directory, text: &str) -> CliResult {
+    if text.ends_with('/') && has_entries(state, &text.parse()?).await? {
+        return Err(CliError::usage(format!("{text} is a directory; add --recursive")));
+    }
+    Ok(())
+}
+
 /// Like [`has_entries`], but returns `false` if the listing fails, so that the caller keeps its
 /// original error.
 pub(super) async fn is_directory(state: &Directory, path: &Path) -> bool {

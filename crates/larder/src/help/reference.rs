@@ -25,7 +25,10 @@ const PATH_RULES: &str = "
   with `/NAME`. The mount point must be spelled as `larder status` shows it, without symbolic links.
 - In a working directory under the mount point, `.`, `./a.csv`, `../a.csv` and `a.csv` are relative
   to it. A bare `NAME/…` still refers to the mount `NAME` if there is one. If the working directory
-  also has an entry `NAME`, commands warn; typed at a terminal, `rm`, `mv` and `purge` refuse.
+  also has an entry `NAME`, commands warn.
+- `rm`, `mv`, `sync --delete` and `purge` refuse a path that has both of these meanings.
+- A directory is the same with and without a final slash: `/lake/train` never includes
+  `/lake/train-v2`. Only the destination of `cp`, `mv` and `put` gives the slash a meaning.
 - `cp`, `mv`, `sync`, `verify` and `check` also take one local path, which the server must be able
   to access: `./dir` or `file:///dir`. For `sync`, `verify` and `check`, an existing bare `dir` is
   local too. A local path under the mount point is read as the Larder path.

@@ -13,7 +13,7 @@ use larder_control::StatusDocument;
 use larder_core::{MountName, SnapshotName};
 
 use crate::{
-    arguments::{Command, Copy, Explain, Free, Load, PathArg, Verify},
+    arguments::{Command, Copy, Explain, Free, Load, PathArg, Purge, Sync, Verify},
     cache_arguments::RulesCommand::{Remove, Set},
     exit::CliResult,
     job_arguments::JobArgs,
@@ -37,7 +37,7 @@ pub(crate) fn resolve(
         Command::Rm(it) => resolver.larder_path(&mut it.path),
         Command::Stat(PathArg { path })
         | Command::Rules { change: Some(Remove(PathArg { path })) }
-        | Command::Purge(PathArg { path })
+        | Command::Purge(Purge { path, .. })
         | Command::Load(LoadArgs { job: Load { path, .. }, .. })
         | Command::Free(Free { path, .. })
         | Command::Explain(Explain { path, .. }) => resolver.larder_path(path),
@@ -96,6 +96,7 @@ fn is_destructive(command: &Command) -> bool {
         command,
         Command::Rm(_)
             | Command::Mv(_)
+            | Command::Sync(Sync { delete: true, .. })
             | Command::Purge(_)
             | Command::Snapshot(SnapshotCommand::Restore { .. })
     )

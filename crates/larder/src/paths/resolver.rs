@@ -6,7 +6,6 @@
 
 use std::{
     env,
-    io::{self, IsTerminal},
     path::{Component, Path, PathBuf},
 };
 
@@ -166,6 +165,12 @@ impl<'a> Resolver<'a> {
             && Path::new(&other) != Path::new(text)
             && self.namespace()?.has_mount(first_name(&other))
         {
+            if self.is_destructive {
+                return Err(CliError::usage(format!(
+                    "{text} is ambiguous; write s3:/{text} for the mount {name}, or {other} for \
+                     the path under the mount point"
+                )));
+            }
             warn(text, name, &other);
         }
         Ok(None)
@@ -199,8 +204,7 @@ impl<'a> Resolver<'a> {
                  path in the working directory"
             );
             if Path::new(name).symlink_metadata().is_ok() {
-                // For a script the name has always meant the mount; a person may mean either.
-                if self.is_destructive && io::stdin().is_terminal() {
+                if self.is_destructive {
                     return Err(CliError::usage(ambiguous));
                 }
                 warn(text, name, &relative);
