@@ -43,6 +43,10 @@ pub struct JobBody {
     /// Whether to remove extra files even if the source is a snapshot that may lack files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub trusts_history: bool,
+    /// Whether the job may remove or move the files of a whole mount.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "yes")]
+    pub is_confirmed: bool,
 }
 
 impl JobBody {

@@ -117,7 +117,9 @@ async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainRes
         let listed = timeout(TIMEOUT, call.context.filesystem.list(&call.caller, below)).await;
         matches!(listed, Ok(Ok(it)) if !it.page.entries.is_empty())
     };
-    if path.key.is_root() || (explanation.status.is_none() && has_files.await) {
+    // With a slash, the cached metadata is that of a directory's marker.
+    let is_file = explanation.status.is_some() && !path.key.as_str().ends_with('/');
+    if path.key.is_root() || (!is_file && has_files.await) {
         let message = format!("{path} is a directory; specify a file in it");
         return Err(Error::new(ErrorKind::IsADirectory, message).into());
     }

@@ -294,6 +294,9 @@ pub(crate) struct Verify {
     /// Compare file contents even if the checksums match.
     #[arg(long)]
     pub(crate) read: bool,
+    /// Pass the files for which the store has no checksum, if they can be read.
+    #[arg(long, conflicts_with = "to")]
+    pub(crate) allow_unchecked: bool,
     /// Start the job and return immediately; see the differences with `larder jobs`.
     #[arg(long)]
     pub(crate) detach: bool,
@@ -389,6 +392,9 @@ pub(crate) struct Copy {
     pub(crate) from: String,
     /// Destination, in a mount or local. End it with a slash to keep the source's name.
     pub(crate) to: String,
+    /// Confirm that all files of a mount are moved. Required without a terminal.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     /// Include all files under the source directory.
     #[arg(long, short)]
     pub(crate) recursive: bool,
@@ -402,7 +408,7 @@ pub(crate) struct Copy {
 /// Arguments of `rm`.
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// Do not ask for confirmation before removing all files of a mount.
+    /// Confirm that all files of a mount are removed. Required without a terminal.
     #[arg(long, short)]
     pub(crate) yes: bool,
     /// File or directory to remove, as `/mount/key`.

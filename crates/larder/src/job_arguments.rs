@@ -54,6 +54,12 @@ pub(crate) struct JobArgs {
     /// Whether `--trust-history` was given.
     #[arg(skip)]
     pub(crate) trusts_history: bool,
+    /// Whether the user has confirmed that the job removes or moves the files of a whole mount.
+    #[arg(skip)]
+    pub(crate) is_confirmed: bool,
+    /// Whether `--allow-unchecked` was given.
+    #[arg(skip)]
+    pub(crate) allows_unchecked: bool,
     /// These five are set by `load`.
     #[arg(skip)]
     pub(crate) table: Option<Box<TableOptions>>,
@@ -194,6 +200,7 @@ impl JobArgs {
             links: self.links,
             backup_dir: self.backup_dir.clone(),
             max_delete_files: self.max_delete_files,
+            allows_unchecked: self.allows_unchecked,
             table: self.table.clone(),
             pin_seconds: self.pin_seconds,
             share: self.share.clone(),
@@ -272,6 +279,7 @@ pub(crate) fn format_flags(choice: &JobOptions) -> String {
     flags += if choice.is_everywhere { " --everywhere" } else { "" };
     flags += if choice.drops_protection { " --drop-protection" } else { "" };
     flags += if choice.is_metadata_only { " --metadata" } else { "" };
+    flags += if choice.allows_unchecked { " --allow-unchecked" } else { "" };
     flags += if choice.links { " --links" } else { "" };
     flags + if *is_dry_run { " --dry-run" } else { "" }
 }

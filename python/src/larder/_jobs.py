@@ -70,8 +70,8 @@ class Job:
         if error := self._failure():
             raise error
         if self._uncached_bytes:
-            message = f"job {self.id} could not cache {self._uncached_bytes} bytes"
-            warnings.warn(f"{message}; see `larder status`", RuntimeWarning, stacklevel=2)
+            message = f"job {self.id} did not cache {self._uncached_bytes} bytes"
+            warnings.warn(f"{message}; see `larder rules`", RuntimeWarning, stacklevel=2)
         return self
 
     def pause(self) -> None:
@@ -111,11 +111,9 @@ class Job:
         subject, remedy = self._loaded_path or self.id, f"see `larder jobs {self.id}`"
         if self.state == "stopped":
             return OSError(errno.ECANCELED, f"job {self.id} was stopped", subject)
-        if self._is_complete and not self.failed_files:
-            # A load that does not fit only warns.
-            is_missing = self._loaded_path and not self.files_found
-            message = "no files found at or under this path"
-            return FileNotFoundError(errno.ENOENT, message, subject) if is_missing else None
+        is_empty = self._is_complete and not self.failed_files and not self.files_found
+        if is_empty and self._loaded_path:
+            return FileNotFoundError(errno.ENOENT, "no files found at or under this path", subject)
         if self.state == "failed" and self._errors:
             first = self._errors[0]
             message = f"job {self.id} failed: {first['why']}; {remedy}"

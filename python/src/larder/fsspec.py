@@ -394,25 +394,44 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
         path2: Paths,
         recursive: bool = False,
         maxdepth: int | None = None,
+        *,
+        yes: bool = False,
         **kwargs: Any,
     ) -> None:
-        """Copies on the server, and then removes the versions that it copied. It is not atomic."""
+        """Copies on the server, and then removes the versions that it copied. It is not atomic.
+
+        Moving a whole mount needs `yes`.
+        """
         if list(map(_name, as_texts(path1))) == list(map(_name, as_texts(path2))):
             return
         if is_single(path1) and not recursive:
             # Renaming a directory needs no option, as on a local disk.
             entry = self._tree.find_entry(_name(as_texts(path1)[0]))
             recursive = entry is not None and entry.is_directory
+        if recursive and not yes:
+            _refuse_whole_mount(path1)
         pairs = self._select(recursive, maxdepth).pair(path1, path2, self._side())
         changes.move(self._transport, pairs)
 
     def rm_file(self, path: StrPath) -> None:
         changes.remove(self._transport, [Entry(_name(path))], recursive=False)
 
-    def rm(self, path: Paths, recursive: bool = False, maxdepth: int | None = None) -> None:
-        """Removes all that it can. The error's `failures` maps each name that failed to a cause."""
+    def rm(
+        self,
+        path: Paths,
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        *,
+        yes: bool = False,
+    ) -> None:
+        """Removes all that it can. The error's `failures` maps each name that failed to a cause.
+
+        Removing the files of a whole mount needs `yes`.
+        """
         if not all(map(_name, as_texts(path))):
             raise ValueError("can't remove the root; name a mount, a directory or a file")
+        if recursive and not yes:
+            _refuse_whole_mount(path)
         entries = self._select(recursive, maxdepth).expand(path)
         changes.remove(self._transport, entries, recursive=recursive)
 
@@ -431,6 +450,13 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
 def _name(path: StrPath) -> str:
     return str(LarderFileSystem._strip_protocol(path))
+
+
+def _refuse_whole_mount(paths: Paths) -> None:
+    """Keeps a slip from emptying a mount: `f"lake/{run}"` is all of it if `run` is empty."""
+    for name in map(_name, as_texts(paths)):
+        if "/" not in name.rstrip("/"):
+            raise ValueError(f"/{name} is a whole mount; name a directory in it, or pass yes=True")
 
 
 def _check_depth(maxdepth: int | None) -> None:

@@ -51,9 +51,9 @@ def test_every_form_names_the_same_file(mounted):
         assert run(larder, "cat", path, cwd=point / "lake/d").stdout == "lake/d/a", path
     assert run(larder, "ls", ".", cwd=point / "lake/d").stdout == "B.txt\na\n"
     assert run(larder, "ls", point).stdout == run(larder, "ls", cwd=point / "lake").stdout == "lake/\nlogs/\n"
-    for command in ["stat", "bench", "load", "explain", "free", "verify", "purge"]:
+    for command in ["stat", "bench", "load", "explain", "free", "verify --allow-unchecked", "purge"]:
         for path in ["s3://lake/d/a", point / "lake/d/a"]:
-            run(larder, command, path)
+            run(larder, *command.split(), path)
     assert "not under Larder's mount point" in run(larder, "cat", "./lake/d/a", cwd=stores, code=2).stderr
     assert "file:///PATH" in run(larder, "cp", stores / "logs/x", "/lake/", code=3).stderr
     assert "not in any mount" in run(larder, "cat", "gs://lake/d/a", code=2).stderr

@@ -67,7 +67,7 @@ def test_a_removal_does_not_guess_between_two_readings(node, store, tmp_path):
     store.put("lake/runs/keep/a", b"x")
     listed = option("--files-from", "/lake/runs/keep/a", tmp_path)
     assert "ambiguous" in node.cli("rm", "-r", "/lake", *listed, check=False).stderr
-    node.cli("rm", "-r", "/lake", "--exclude", "/lake/runs/keep/")
+    node.cli("rm", "-r", "--yes", "/lake", "--exclude", "/lake/runs/keep/")
     assert store.keys() == ["lake/runs/keep/a", "runs/keep/a"]
 
 

@@ -52,7 +52,7 @@ def follow_job(node, proxy, *command):
     assert any(0 < it < LENGTH for it in counts) and counts == sorted(counts) and counts[-1] == LENGTH, counts
 
 
-@pytest.mark.parametrize("command", [["load", "/lake/d"], ["sync", "/lake/d", "/disk/d"], pytest.param(["verify", "/lake/d"], marks=FULL)], ids=lambda it: it[0])
+@pytest.mark.parametrize("command", [["load", "/lake/d"], ["sync", "/lake/d", "/disk/d"], pytest.param(["verify", "/lake/d", "--allow-unchecked"], marks=FULL)], ids=lambda it: it[0])
 def test_a_job_counts_the_bytes_of_its_one_file(node, slow, command):
     follow_job(node, slow[0], *command)
 

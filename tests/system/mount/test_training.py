@@ -102,8 +102,8 @@ def test_a_run_of_pytorch_is_repeated_over_a_changed_bucket(origin, bucket, moun
     for name, value, count in [("may", 1, 20), ("june", 2, 10)]:
         for at in range(count):
             numpy.save(mounted.fuse / f"lake/{at}.npy", numpy.full(100, value))
-        mounted.cli("snapshot", "create", "lake", name)
-    mounted.cli("rm", "--recursive", "/lake")
+        mounted.cli("snapshot", "create", "lake", name, "--no-keep")
+    mounted.cli("rm", "--recursive", "--yes", "/lake")
     mounted.cli("free", "--recursive", "/lake/")
     command = [ROOT / ".tools/torch/bin/python", ROOT / "tests/system/programs/load_by_torch.py"]
     for name, total in [("may", b"2000"), ("june", b"3000")]:

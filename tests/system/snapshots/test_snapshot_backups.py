@@ -81,7 +81,7 @@ def assert_usable(larder):
     larder.cli("snapshot", "restore", "lake@one", "--yes")
     assert read(larder, "lake") == ONE and lines(larder, "snapshot", "diff", "lake@one", "lake") == []
     larder.cli("snapshot", "remove", "lake@one")
-    larder.cli("rm", "--recursive", "/lake/")
+    larder.cli("rm", "--recursive", "--yes", "/lake/")
     larder.cli("snapshot", "restore", "lake@two", "--yes")
     assert read(larder, "lake") == TWO
     larder.cli("snapshot", "remove", "lake@two")

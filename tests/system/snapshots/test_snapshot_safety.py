@@ -34,7 +34,8 @@ def test_kept_copies_are_verified_by_the_checksums_of_the_manifest(local, files)
     put(files, {"a": "old"})
     local.cli("snapshot", "create", "lake", "v", "--keep")
     put(files, {"a": "new"})
-    assert "no checksum" in local.cli("verify", "/lake").stderr
+    assert "/lake/a: the store has no checksum" in refusal(local, "verify", "/lake")
+    assert "1 other was read, but has no checksum" in local.cli("verify", "/lake", "--allow-unchecked").stderr
     assert "no checksum" not in local.cli("verify", "/lake@v").stderr
     reply = local.s3.get_object(Bucket="lake--v", Key="a", ChecksumMode="ENABLED")
     assert base64.b64decode(reply["ChecksumSHA256"]) == hashlib.sha256(b"old").digest()
@@ -130,7 +131,7 @@ def test_a_restore_gives_modes_back(local, files):
         put(files, {name: name})
         (files / name).chmod(mode)
     local.cli("snapshot", "create", "lake", "v", "--keep")
-    local.cli("rm", "--recursive", "/lake/")
+    local.cli("rm", "--recursive", "--yes", "/lake/")
     local.cli("snapshot", "restore", "lake@v", "--yes")
     assert {name: (files / name).stat().st_mode & 0o777 for name in modes} == modes
 
@@ -155,16 +156,16 @@ def test_a_job_is_the_first_to_name_it(local, make_larder, files):
     put(files, {"a": "a"})
     (other := make_larder(local.mounts)).start()
     for command in ["verify", "load", "check"]:
-        local.cli("snapshot", "create", "lake", command)
-        other.cli(command, f"/lake@{command}/")
+        local.cli("snapshot", "create", "lake", command, "--no-keep")
+        other.cli(command, f"/lake@{command}/", *["--allow-unchecked"] * (command == "verify"))
 
 
 def test_only_what_is_left_out_now_is_named(local, files):
     put(files, {"a": "a"})
     os.mkfifo(files / "pipe")
-    assert [it["path"] for it in lines(local, "snapshot", "create", "lake", "v", exit_code=1) if "what" in it] == ["pipe"]
+    assert [it["path"] for it in lines(local, "snapshot", "create", "lake", "v", "--no-keep", exit_code=1) if "what" in it] == ["pipe"]
     (files / "pipe").unlink()
-    local.cli("snapshot", "create", "lake", "w")
+    local.cli("snapshot", "create", "lake", "w", "--no-keep")
 
 
 def test_another_writer_is_no_other_schema(local, files):

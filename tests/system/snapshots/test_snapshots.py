@@ -30,7 +30,7 @@ def test_another_larder_reads_it_after_all_has_changed(make_larder, origin, buck
     for name in ["one", "two"]:
         [about] = lines(larder, "snapshot", "create", "lake", name, *["--keep"] * (store != "versions"))
         assert (about["files"], about["unprotected_files"]) == (4, 0)
-    larder.cli("rm", "--recursive", "/lake/")
+    larder.cli("rm", "--recursive", "--yes", "/lake/")
     fill(larder, {"d/a": bytes(200_000), "new": b"n"})
     larder.cli("snapshot", "remove", "lake@one")
     assert tree(other.fuse / "lake@two") == FILES and sorted(os.listdir(other.fuse)) == ["lake", "lake@two"]

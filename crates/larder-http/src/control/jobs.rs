@@ -71,7 +71,16 @@ async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<Vec<Job
 }
 
 async fn start(call: Call, JsonBody(body): JsonBody<JobBody, JOB_VALUES_MAX>) -> JsonReply<JobReport> {
-    let JobBody { work, seen, names_files, options, files, has_full_paths, trusts_history } = body;
+    let JobBody {
+        work,
+        seen,
+        names_files,
+        options,
+        files,
+        has_full_paths,
+        trusts_history,
+        is_confirmed,
+    } = body;
     call.audit.set("work", work.to_string());
     if let Some(seen) = seen
         && DirectoryIdentity::from_path(&seen.path).ok().as_ref() != Some(&seen)
@@ -85,6 +94,7 @@ async fn start(call: Call, JsonBody(body): JsonBody<JobBody, JOB_VALUES_MAX>) ->
         files,
         has_full_paths,
         trusts_history,
+        is_confirmed,
         reports_files: names_files,
     };
     Ok(Json(call.audit.job(call.context.jobs.start(uid(&call.caller), spec).await?)))

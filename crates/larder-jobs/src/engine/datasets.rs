@@ -56,7 +56,10 @@ impl Jobs {
 
     /// Sets or removes the cluster's rule for `path`.
     pub async fn set_rule(&self, path: &str, rule: Option<&RuleReport>) -> Result<()> {
-        self.0.pins.set_rule(path, rule).await
+        // A directory has one rule, whether its path ends with a slash or not.
+        let path = path.strip_suffix('/').filter(|it| !it.is_empty()).unwrap_or(path);
+        let rule = rule.map(|rule| RuleReport { path: path.to_owned(), ..rule.clone() });
+        self.0.pins.set_rule(path, rule.as_ref()).await
     }
 
     /// Returns the total size of a directory's files. A bounded number of requests finds it, so it

@@ -218,7 +218,8 @@ impl Scheduler {
                     return Ok(Some((lines.into(), (scheduler, id, at))));
                 }
                 if has_ended != Some(false) {
-                    return Ok(None);
+                    let failure = scheduler.registry.with_job(&id, |it| it.report_failure.clone());
+                    return failure.flatten().map_or(Ok(None), |why| Err(Error::unavailable(why)));
                 }
                 tokio::select! {
                     () = scheduler.clock().sleep(POLL_INTERVAL) => {}

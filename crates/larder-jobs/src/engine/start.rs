@@ -4,7 +4,7 @@
 use larder_client::UploadScope;
 use larder_core::{Clock, Error, Path, Result, UnixMillis};
 use larder_protocol::wire::job::{
-    Job, JobKind, JobOptions, JobReport, JobState, JobUpdate, StateChange,
+    CompareSpec, CopySpec, Job, JobKind, JobOptions, JobReport, JobState, JobUpdate, StateChange,
 };
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
         kind::{Properties, RetryScope},
     },
     location::directory::is_local,
-    safety::history::refuse_incomplete_source,
+    safety::{history::refuse_incomplete_source, whole_mount::refuse_whole_mount},
     select::{file_list::FileList, filter::Filter},
     state::rounds::{FILTER_REVISION, LEASE_REVISION, LOAD_REVISION, ZONE_REVISION},
     task::{throttle::Throttle, window::TimeWindow},
@@ -38,6 +38,8 @@ pub struct JobSpec {
     pub has_full_paths: bool,
     /// Whether to remove extra files even if the source is a snapshot that may lack files.
     pub trusts_history: bool,
+    /// Whether the job may remove or move the files of a whole mount.
+    pub is_confirmed: bool,
     /// Whether to record a per-file report.
     pub reports_files: bool,
 }
@@ -51,8 +53,27 @@ impl JobSpec {
             files: None,
             has_full_paths: false,
             trusts_history: false,
+            is_confirmed: false,
             reports_files: false,
         }
+    }
+
+    /// Ends the path of each directory with a slash, so that a job does the same however its paths
+    /// were written. Only a load, an eviction and a job for a single file can name a file.
+    fn with_directory_paths(mut self) -> Self {
+        let is_one_file = matches!(self.files.as_deref(), Some([key]) if key.is_empty());
+        let directories = match &mut self.work {
+            _ if is_one_file => Vec::new(),
+            JobKind::Load { .. } | JobKind::Free { .. } | JobKind::Leave => Vec::new(),
+            JobKind::Copy(CopySpec { from, to, .. })
+            | JobKind::Verify(CompareSpec { from, to, .. }) => vec![from, to],
+            JobKind::Scan { path }
+            | JobKind::Check { path }
+            | JobKind::Remove { path }
+            | JobKind::Snapshot { path, .. } => vec![path],
+        };
+        directories.into_iter().filter(|it| !it.ends_with('/')).for_each(|it| it.push('/'));
+        self
     }
 
     /// Validates the spec as far as possible without contacting a store.
@@ -65,6 +86,9 @@ impl JobSpec {
         options.window.as_deref().map(str::parse::<TimeWindow>).transpose()?;
         if options.table.is_some() && !matches!(work, JobKind::Load { .. }) {
             return Err(Error::invalid("--table only applies to load"));
+        }
+        if options.allows_unchecked && !matches!(work, JobKind::Scan { .. }) {
+            return Err(Error::invalid("--allow-unchecked only applies to verify with one path"));
         }
         if options.is_metadata_only
             && (options.table.is_some() || !matches!(work, JobKind::Load { .. }))
@@ -130,7 +154,9 @@ impl Jobs {
         spec: JobSpec,
         schedule: Option<String>,
     ) -> Result<JobReport> {
+        let spec = spec.with_directory_paths();
         spec.validate()?;
+        let is_confirmed = spec.is_confirmed;
         let scheduler = &self.0;
         scheduler.discover(&spec.work).await?;
         let load_revision = scheduler.check_zones(&spec)?;
@@ -171,6 +197,9 @@ impl Jobs {
         let context = scheduler.context(&job);
         kind.open(&context)?;
         kind.validate(&context).await?;
+        if !is_confirmed {
+            refuse_whole_mount(&context)?;
+        }
         if !trusts_history {
             refuse_incomplete_source(&context).await?;
         }
@@ -246,6 +275,8 @@ impl Jobs {
             options,
             files,
             reports_files: names_files,
+            // The first job would not have started otherwise.
+            is_confirmed: true,
             ..JobSpec::new(job.work.clone())
         };
         self.start(uid, spec).await

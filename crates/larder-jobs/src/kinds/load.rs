@@ -145,6 +145,11 @@ impl FileWork for Loader {
     }
 
     async fn process(&self, file: &Entry, step: Step<'_>) -> StepOutcome {
+        // The marker of the job's own directory has no content, and the job's path does not name it
+        // unless that path ends with a slash.
+        if file.key.is_empty() && file.is_marker() {
+            return self.conclude(file, step, Ok(count_processed(0)));
+        }
         let result = async { self.run(self.task.from.path(&file.key)?, file, step.round).await };
         self.conclude(file, step, result.await)
     }

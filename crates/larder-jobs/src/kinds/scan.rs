@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder verify` with one location: reads each file and verifies it against the checksum that its
-//! store reports.
+//! store reports. A file without a checksum fails, unless the job allows such files.
 
 use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
@@ -41,10 +41,16 @@ impl FileWork for Scanner {
         let result = if task.options.is_dry_run {
             Ok(task.estimate(file, &RequestEstimate::read(length)))
         } else {
-            let count = |is_verified| {
-                if is_verified { count_same(length) } else { count_processed(length) }
-            };
-            scan(task, file).await.map(count)
+            match scan(task, file).await {
+                // An empty file has no content that could be corrupt.
+                Ok(is_verified) if is_verified || length == 0 => Ok(count_same(length)),
+                Ok(_) if task.options.allows_unchecked => Ok(count_processed(length)),
+                Ok(_) => Err(Error::unsupported(
+                    "the store has no checksum to verify it with; compare it with a copy, or add \
+                     --allow-unchecked",
+                )),
+                Err(error) => Err(error),
+            }
         };
         task.conclude(file, step, result)
     }

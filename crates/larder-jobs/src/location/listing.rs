@@ -56,7 +56,10 @@ impl Location {
             && *start == ListStart::Beginning
         {
             let request = StatRequest { now: *now, ..StatRequest::new(self.path("")?) };
-            if let Some(it) = optional(filesystem.stat(caller, request).await)? {
+            let file = optional(filesystem.stat(caller, request).await)?;
+            // The directory's marker has the empty key too, which only one entry may have.
+            page.entries.retain(|it| !it.key.is_empty() || (file.is_none() && it.is_marker()));
+            if let Some(it) = file {
                 page.entries.insert(0, Entry { key: String::new(), status: it.status });
             }
         }

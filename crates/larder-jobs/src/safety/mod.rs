@@ -6,3 +6,4 @@ pub(crate) mod history;
 pub(crate) mod nesting;
 pub(crate) mod overlap;
 pub(crate) mod own_directories;
+pub(crate) mod whole_mount;

@@ -36,6 +36,8 @@ pub(crate) struct TrackedJob {
     pub(crate) waiting: Option<String>,
     /// The error of a store whose requests this node is retrying.
     pub(crate) retrying: Option<String>,
+    /// Why lines are missing from the per-file report, if any are.
+    pub(crate) report_failure: Option<String>,
     /// Ranges that this node has changed, and not yet sent to peers.
     unsent: BTreeSet<RangeId>,
     /// Whether the last state change has yet to be sent to peers.
@@ -63,6 +65,7 @@ impl TrackedJob {
             leases: Leases::default(),
             waiting: None,
             retrying: None,
+            report_failure: None,
             unsent: BTreeSet::new(),
             is_state_unsent: false,
             is_dirty: true,

@@ -48,7 +48,8 @@ impl JobHandle {
         self.store.write_changed(&self.registry).await
     }
 
-    /// Appends lines to the job's per-file report. Failures are logged.
+    /// Appends lines to the job's per-file report. After a failure the job goes on, but a reader of
+    /// the report gets an error at its end.
     pub(crate) async fn append_report(&self, lines: Vec<u8>) {
         if lines.is_empty() {
             return;
@@ -57,6 +58,8 @@ impl JobHandle {
         if let Err(error) = self.store.unblock(move |store| store.append_report(&id, &lines)).await
         {
             tracing::warn!(id = self.id, %error, "failed to write per-file job report");
+            let failure = Some(error.to_string());
+            self.registry.with_job_mut(&self.id, |tracked| tracked.report_failure = failure);
         }
     }
 }

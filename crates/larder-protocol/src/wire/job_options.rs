@@ -69,6 +69,9 @@ pub struct JobOptions {
     /// Extra files are removed only if their number does not exceed this limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_delete_files: Option<u64>,
+    /// A verification of one location passes the files for which the store has no checksum.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allows_unchecked: bool,
     /// Set if the path of a load is a table, whose live files are loaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<Box<TableOptions>>,

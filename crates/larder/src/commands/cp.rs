@@ -19,7 +19,7 @@ use super::{
     follow::JobSubmission,
     locations::{JobLocations, LocationKind},
     server,
-    single_file::resolve_target,
+    single_file::{refuse_directory, resolve_target},
     transfer::TransferBar,
 };
 use crate::{
@@ -55,18 +55,21 @@ pub(super) async fn copy(
     source: SourceAction,
     format: Format,
 ) -> CliResult {
-    let Copy { from, to, recursive, detach, choose } = options;
+    let Copy { from, to, recursive, detach, choose, yes } = options;
     let name = from.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let prefix = path_or_prefix(from, *recursive)?;
     let to = path_or_prefix(&target(to, name), *recursive)?;
     if *recursive {
         let moves = source == SourceAction::Remove;
+        let choose = &mut choose.clone();
+        choose.is_confirmed = *yes || (moves && confirm_whole_mount("Move", &prefix, choose)?);
         let work = JobKind::Copy(CopyAll { from: prefix, to, moves, ..CopyAll::default() });
         let seen = None;
         let missing = &no_files_message(from);
         let detach = *detach;
         return JobSubmission { state, work, seen, choose, missing, detach, format }.run().await;
     }
+    refuse_directory(state, from).await?;
     if choose.dry_run && source == SourceAction::Remove {
         return print_dry_run(state, "move", &prefix, choose, format).await;
     }
@@ -115,15 +118,16 @@ pub(super) async fn copy_by_job(
     source: SourceAction,
     format: Format,
 ) -> CliResult {
-    let Copy { from, to, recursive, detach, choose } = options;
+    let Copy { from, to, recursive, detach, choose, yes } = options;
     let kind = if *recursive { LocationKind::Directory } else { LocationKind::File };
     let name =
         from.trim_end_matches('/').rsplit('/').next().filter(|it| !matches!(*it, "." | ".."));
     let missing = &no_files_message(from);
-    let choose = &kind.apply_to(choose);
+    let choose = &mut kind.apply_to(choose);
     let JobLocations { from, to, seen } =
         JobLocations::resolve(from, &target(to, name.unwrap_or_default()), kind)?;
     let moves = source == SourceAction::Remove;
+    choose.is_confirmed = *yes || (moves && confirm_whole_mount("Move", &from, choose)?);
     let work = JobKind::Copy(CopyAll { from, to, moves, ..CopyAll::default() });
     JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }
@@ -132,15 +136,15 @@ pub(super) async fn remove(state: &Directory, options: &Remove, format: Format) 
     let Remove { path, recursive, detach, choose, yes } = options;
     let all = path_or_prefix(path, *recursive)?;
     if *recursive {
-        if !yes && !choose.dry_run && all.parse::<Path>()?.key.is_root() {
-            confirm(&all)?;
-        }
+        let choose = &mut choose.clone();
+        choose.is_confirmed = *yes || confirm_whole_mount("Remove", &all, choose)?;
         let work = JobKind::Remove { path: all };
         let seen = None;
         let missing = &no_files_message(path);
         let detach = *detach;
         return JobSubmission { state, work, seen, choose, missing, detach, format }.run().await;
     }
+    refuse_directory(state, path).await?;
     if choose.dry_run {
         return print_dry_run(state, "remove", &all, choose, format).await;
     }
@@ -160,15 +164,18 @@ pub(super) async fn remove(state: &Directory, options: &Remove, format: Format) 
     .await
 }
 
-/// Asks for confirmation on an interactive terminal. Scripts are not prompted.
-fn confirm(mount: &str) -> CliResult {
-    if !(stdin().is_terminal() && output::stderr_is_terminal()) {
-        return Ok(());
+/// Asks a user at a terminal whether to `verb` all files of `source`, if that is a whole mount.
+/// Returns `false` if nobody was asked; the server then refuses a job for a whole mount.
+fn confirm_whole_mount(verb: &str, source: &str, choose: &JobArgs) -> CliResult<bool> {
+    let is_mount = source.parse::<Path>().is_ok_and(|it| it.key.is_root());
+    let can_ask = stdin().is_terminal() && output::stderr_is_terminal();
+    if !is_mount || !can_ask || choose.dry_run {
+        return Ok(false);
     }
-    output::message(&format!("Remove all files in {mount} from its store? Type yes to continue."));
+    output::message(&format!("{verb} all files in {source} from its store? Type yes to continue."));
     match stdin().lines().next() {
-        Some(Ok(answer)) if answer.trim() == "yes" => Ok(()),
-        _ => Err(CliError::failed("nothing was removed")),
+        Some(Ok(answer)) if answer.trim() == "yes" => Ok(true),
+        _ => Err(CliError::failed("nothing was changed")),
     }
 }
 

@@ -37,8 +37,10 @@ pub(super) async fn run(
 ) -> CliResult {
     let response: ExplainResponse = server::get(state, "/v1/explain", &[("path", path)]).await?;
     let explanation = &response.explanation;
+    // With a slash, the cached metadata is that of a directory's marker.
+    let is_file = explanation.status.is_some() && !path.ends_with('/');
     let is_directory = explanation.path.key.is_root()
-        || (explanation.status.is_none() && is_listed_as_directory(state, &explanation.path).await);
+        || (!is_file && is_listed_as_directory(state, &explanation.path).await);
     let body = DatasetBody { path: path.clone(), zones: zones.clone() };
     let is_dataset = is_directory || *warm || !zones.is_empty();
     let dataset = if is_dataset { Some(datasets::fetch(state, &body, *warm).await?) } else { None };

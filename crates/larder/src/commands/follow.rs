@@ -119,8 +119,17 @@ impl JobSubmission<'_> {
         let has_full_paths = files.as_deref_mut().is_some_and(filters::resolve_list);
         let trusts_history = self.choose.trusts_history;
         let names_files = self.needs_file_results();
-        let body =
-            JobBody { work, seen, names_files, options, files, has_full_paths, trusts_history };
+        let is_confirmed = self.choose.is_confirmed;
+        let body = JobBody {
+            work,
+            seen,
+            names_files,
+            options,
+            files,
+            has_full_paths,
+            trusts_history,
+            is_confirmed,
+        };
         // The server reads a table's metadata, or measures a directory, before it replies.
         match body.options.table.is_some() || body.options.pin_seconds.is_some() {
             true => server::post_long_running(self.state, "/v1/jobs", &body).await,
@@ -174,10 +183,15 @@ impl JobSubmission<'_> {
         mut report: Option<&mut ReportWriter>,
     ) -> CliResult {
         let files = ControlClient::connect(self.state).await?;
-        let mut files =
-            files.get_stream("/v1/jobs/files", &[("id", id)]).await?.lines::<FileResult>();
+        let incomplete = |error: ControlError| {
+            let CliError { exit, message, .. } = error.into();
+            let remedy = format!("see `larder jobs {id}` and the server's log");
+            CliError::new(exit, format!("the list of files is incomplete: {message}; {remedy}"))
+        };
+        let files = files.get_stream("/v1/jobs/files", &[("id", id)]).await;
+        let mut files = files.map_err(incomplete)?.lines::<FileResult>();
         let printer = async {
-            while let Some(line) = files.next().await? {
+            while let Some(line) = files.next().await.map_err(incomplete)? {
                 if let Some(report) = &mut report {
                     report.add(&line)?;
                 }
@@ -224,6 +238,7 @@ pub(super) async fn start_detached(state: &Path, work: JobKind, format: Format) 
         files: None,
         has_full_paths: false,
         trusts_history: false,
+        is_confirmed: false,
     };
     let started: JobReport = server::post(state, "/v1/jobs", &body).await?;
     format.print(&started, &started.job.id)

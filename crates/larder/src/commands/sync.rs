@@ -30,7 +30,7 @@ pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> CliRes
 }
 
 pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> CliResult {
-    let Verify { from, to, read, detach, choose } = options;
+    let Verify { from, to, read, allow_unchecked, detach, choose } = options;
     let kind = LocationKind::detect(state, from).await?;
     let missing = &no_files_message(from);
     let (work, seen) = match to {
@@ -40,7 +40,8 @@ pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> Cl
         }
         None => resolve_source(from, kind).map(|(path, seen)| (JobKind::Scan { path }, seen))?,
     };
-    let choose = &kind.apply_to(choose);
+    let choose = &mut kind.apply_to(choose);
+    choose.allows_unchecked = *allow_unchecked;
     JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }
 

@@ -78,6 +78,7 @@ pub(super) fn applies(id: &str, name: &str) -> bool {
         "size_only" | "no_overwrite" => matches!(name, "put" | "cp" | "sync"),
         "metadata" => matches!(name, "cp" | "mv" | "sync" | "load"),
         "drop_protection" => matches!(name, "cp" | "mv" | "sync"),
+        "yes" => name != "cp",
         "links" => matches!(name, "put" | "cp" | "mv" | "sync" | "verify"),
         _ => true,
     }

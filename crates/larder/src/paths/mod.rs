@@ -105,7 +105,7 @@ fn is_destructive(command: &Command) -> bool {
 /// Resolves the arguments of `cp` and `mv`. A bare `name/key` is treated as a Larder path, unless
 /// the other argument is explicitly local.
 fn copy(resolver: &mut Resolver, options: &mut Copy) -> CliResult {
-    let Copy { from, to, recursive, detach, choose } = options;
+    let Copy { from, to, recursive, detach, choose, .. } = options;
     // Only a copy with a local side runs a single file as a job, which these options need.
     let is_file_job = !*recursive && (*detach || choose.reject_if_set("").is_err());
     if is_file_job && is_explicitly_local(from) && to.starts_with('/') {
