@@ -130,8 +130,14 @@ pub(super) fn apply(file: impl AsFd, attributes: &Attributes) -> Result<()> {
 
 /// Returns the names of a file's extended attributes, except those that are not UTF-8.
 fn names(file: impl AsFd) -> Result<Vec<String>> {
-    let mut names = vec![0; ATTRIBUTE_MAX];
-    let length = match flistxattr(&file, &mut names[..]) {
+    // Most lists are short. The largest buffer would leave half a MiB with each thread of a job.
+    let mut names = vec![0; 512];
+    let mut listed = flistxattr(&file, &mut names[..]);
+    if listed == Err(Errno::RANGE) {
+        names.resize(ATTRIBUTE_MAX, 0);
+        listed = flistxattr(&file, &mut names[..]);
+    }
+    let length = match listed {
         // The file system has none. An rclone mount returns EIO for what it does not implement.
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::ACCESS | Errno::PERM | Errno::IO) => 0,
         length => length?,

@@ -5,6 +5,10 @@
 //! calls are that short, the pool uses at most one thread per core, and each thread takes the next
 //! call without sleeping. A call gets an additional thread if calls are slower on average, or if it
 //! has been queued for [`QUEUE_WAIT_MAX`].
+//!
+//! Threads start one after the other, each only if calls are still queued when the previous one
+//! runs. On a busy machine every call looks slow, and a thread for each would mostly find its call
+//! taken. Hundreds would pile up, and each holds up to a MiB of the allocator's memory.
 
 use std::{collections::VecDeque, sync::Arc, thread::available_parallelism, time::Duration};
 
@@ -38,6 +42,10 @@ pub(super) struct ThreadPool {
 struct PoolState {
     waiting: VecDeque<Call>,
     threads: usize,
+    /// Whether one of the threads has yet to look at the queue.
+    is_starting: bool,
+    /// Whether a call has waited for [`QUEUE_WAIT_MAX`] since the queue was last empty.
+    is_overdue: bool,
     /// The moving average of call durations.
     average: Duration,
 }
@@ -77,23 +85,26 @@ impl ThreadPool {
     fn enqueue(self: &Arc<Self>, call: Call) {
         let mut state = self.state.lock();
         state.waiting.push_back(call);
-        if state.threads < self.parallelism || state.average > SHORT_CALL_MAX {
-            self.add_thread(state);
-        }
+        self.add_thread_if_needed(state);
     }
 
     /// Adds a thread if calls are still queued after a timeout, since all threads may be blocked.
     fn add_thread_if_queued(self: &Arc<Self>) {
-        let state = self.state.lock();
-        if !state.waiting.is_empty() {
-            self.add_thread(state);
-        }
+        let mut state = self.state.lock();
+        state.is_overdue = !state.waiting.is_empty();
+        self.add_thread_if_needed(state);
     }
 
-    fn add_thread(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
+    fn add_thread_if_needed(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
+        let is_short_of_threads =
+            state.threads < self.parallelism || state.average > SHORT_CALL_MAX || state.is_overdue;
+        if state.is_starting || state.waiting.is_empty() || !is_short_of_threads {
+            return;
+        }
         state.threads += 1;
+        state.is_starting = true;
         drop(state);
-        let thread = PoolThread { thread_pool: Arc::clone(self), counted: true };
+        let thread = PoolThread { thread_pool: Arc::clone(self), counted: true, is_starting: true };
         spawn_blocking(move || thread.work());
     }
 }
@@ -102,6 +113,7 @@ impl ThreadPool {
 struct PoolThread {
     thread_pool: Arc<ThreadPool>,
     counted: bool,
+    is_starting: bool,
 }
 
 impl PoolThread {
@@ -126,15 +138,22 @@ impl PoolThread {
             state.threads -= 1;
             self.counted = false;
         }
+        state.is_overdue &= !state.waiting.is_empty();
+        if std::mem::take(&mut self.is_starting) {
+            state.is_starting = false;
+            self.thread_pool.add_thread_if_needed(state);
+        }
         next
     }
 }
 
 impl Drop for PoolThread {
     fn drop(&mut self) {
-        // A panicking call terminates its thread.
+        // A panicking call terminates its thread, and a runtime that shuts down never starts it.
         if self.counted {
-            self.thread_pool.state.lock().threads -= 1;
+            let mut state = self.thread_pool.state.lock();
+            state.threads -= 1;
+            state.is_starting &= !self.is_starting;
         }
     }
 }
@@ -190,6 +209,26 @@ mod tests {
             leaders += u32::from(call.await.unwrap().unwrap());
         }
         assert_eq!(leaders, 1);
+    }
+
+    #[test]
+    fn threads_do_not_pile_up_while_none_gets_to_run() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_all().max_blocking_threads(1).build().unwrap().block_on(async {
+            let (release, held) = mpsc::channel::<()>();
+            spawn_blocking(move || held.recv());
+            let thread_pool = frozen_pool(2);
+            thread_pool.state.lock().average = SHORT_CALL_MAX * 2;
+            let calls = (0..100).map(|nth| Arc::clone(&thread_pool).run(move || Ok(nth)));
+            let mut calls = Vec::from_iter(calls.map(Box::pin));
+            assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+            thread_pool.add_thread_if_queued();
+            assert_eq!(thread_pool.state.lock().threads, 1);
+            release.send(()).unwrap();
+            for (nth, call) in calls.into_iter().enumerate() {
+                assert_eq!(call.await.unwrap(), nth);
+            }
+        });
     }
 
     #[tokio::test]
