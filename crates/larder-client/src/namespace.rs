@@ -57,6 +57,8 @@ impl Namespace {
         self.mounts.discover(request.path.mount.as_str()).await?;
         let mut access = self.authorizer.admit(caller, Action::Stat, &request.path)?;
         self.mounts.recall(caller, UploadScope::Name(&request.path)).await?;
+        let needs_current_absence = caller.front_end.needs_current_absence();
+        let request = StatRequest { needs_current_absence, ..request };
         let reply =
             match caller.is_incidental_lookup(&request.path.mount, request.path.key.as_str()) {
                 true => access.record_result(self.worker.fetch_status(request).await)?,

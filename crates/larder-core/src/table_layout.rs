@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Recognizes the files of Iceberg and Delta tables by their keys.
+//! Recognizes the files of Iceberg, Delta, Paimon, Hudi and Lance tables by their keys.
 //!
 //! A table's writers put a UUID into most names, and never write such a name twice. The remaining
-//! names tell a reader which commit is the latest, and return if the table is created again.
+//! names tell a reader which commit is the latest, and return if the table is rolled back or
+//! created again.
 
 /// The directory of a Delta table's transaction log.
 pub const DELTA_LOG: &str = "_delta_log";
@@ -10,6 +11,27 @@ pub const DELTA_LOG: &str = "_delta_log";
 pub const ICEBERG_METADATA: &str = "metadata";
 /// The file that names the latest metadata of an Iceberg table without a catalog.
 pub const VERSION_HINT: &str = "version-hint.text";
+
+/// The directory of a Hudi table's metadata. Before Hudi 1.0, it also holds the timeline.
+const HUDI_METADATA: &str = ".hoodie";
+/// The directory of a Lance table's manifests.
+const LANCE_VERSIONS: &str = "_versions";
+/// The directories whose names show that they hold a table's commits.
+const LOGS: [&str; 4] = [DELTA_LOG, HUDI_METADATA, ".hoodie/timeline", LANCE_VERSIONS];
+/// The directories of a Paimon table whose files are named after them, as in `snapshot/snapshot-3`.
+const PAIMON_DIRECTORIES: [&str; 5] = ["snapshot", "changelog", "schema", "tag", "consumer"];
+/// The other directories that have a table's state in files with fixed names: Hudi's locks,
+/// heartbeats and archive, and Lance's references.
+const STATE_DIRECTORIES: [&str; 8] = [
+    ".hoodie/.aux",
+    ".hoodie/.heartbeat",
+    ".hoodie/.index_defs",
+    ".hoodie/.locks",
+    ".hoodie/archived",
+    ".hoodie/timeline/history",
+    "_refs/branches",
+    "_refs/tags",
+];
 
 /// The shape of a UUID, for [`strip_shape`].
 const UUID: &str = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx";
@@ -26,7 +48,7 @@ const DATA_PREFIXES: [&str; 6] = [
 /// A file by which a reader finds the latest commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitFile {
-    /// A numbered file of a Delta log, which a listing of that log can revalidate.
+    /// A numbered file of a Delta or Hudi log, which a listing of that log can revalidate.
     LogEntry,
     /// Any other name that may be written again, such as `_last_checkpoint`.
     Pointer,
@@ -37,13 +59,16 @@ pub enum CommitFile {
 impl CommitFile {
     /// Classifies a key. This is cheap for the keys of other files.
     pub fn of(key: &str) -> Option<Self> {
-        let (directory, name) = key.rsplit_once('/')?;
-        if is_named(directory, DELTA_LOG) && !name.is_empty() && !has_uuid(name) {
-            let is_numbered = name.starts_with(|it: char| it.is_ascii_digit());
-            return Some(if is_numbered { Self::LogEntry } else { Self::Pointer });
+        let (directory, name) = key.rsplit_once('/').filter(|(_, name)| !name.is_empty())?;
+        if is_log(directory) {
+            // A reader of Lance opens only one entry, and may do so without a listing.
+            let is_listed_first = name.starts_with(|it: char| it.is_ascii_digit())
+                && !is_named(directory, LANCE_VERSIONS);
+            let file = if is_listed_first { Self::LogEntry } else { Self::Pointer };
+            return (!has_uuid(name)).then_some(file);
         }
         if !is_named(directory, ICEBERG_METADATA) {
-            return None;
+            return is_pointer(directory, name).then_some(Self::Pointer);
         }
         match iceberg_version(name) {
             Some(_) if has_uuid(name) => Some(Self::CatalogTarget),
@@ -62,10 +87,28 @@ pub fn iceberg_version(name: &str) -> Option<u64> {
     number.parse().ok().filter(|_| strip_shape(stem, UUID).is_none())
 }
 
-/// Returns the Delta log that a key or a listing's prefix is in, without a trailing slash.
-pub fn delta_log_of(prefix: &str) -> Option<&str> {
+/// Returns the Delta, Hudi or Lance log that a key or a listing's prefix is in, without a trailing
+/// slash.
+pub fn log_of(prefix: &str) -> Option<&str> {
     let parent = prefix.rsplit_once('/').map(|(directory, _)| directory);
-    [Some(prefix), parent].into_iter().flatten().find(|it| is_named(it, DELTA_LOG))
+    [Some(prefix), parent].into_iter().flatten().find(|it| is_log(it))
+}
+
+/// Returns whether a listing of `prefix` may show commit files although it is in no log. Other
+/// programs use these directory names too, so only the names of the files can tell.
+pub fn may_show_commits(prefix: &str) -> bool {
+    let names = [ICEBERG_METADATA].into_iter().chain(PAIMON_DIRECTORIES).chain(STATE_DIRECTORIES);
+    let is_in = |(directory, _)| names.into_iter().any(|name| is_named(directory, name));
+    prefix.rsplit_once('/').is_some_and(is_in)
+}
+
+/// Returns the directory of the Delta or Iceberg table that has `key` as a commit file. The result
+/// ends with a slash, or is empty.
+pub fn table_of_commit(key: &str) -> Option<&str> {
+    CommitFile::of(key)?;
+    let (directory, _) = key.rsplit_once('/')?;
+    let name = [DELTA_LOG, ICEBERG_METADATA].into_iter().find(|it| is_named(directory, it))?;
+    directory.strip_suffix(name)
 }
 
 /// Returns whether a key has a name that table writers generate and never write twice. A UUID alone
@@ -79,9 +122,9 @@ pub fn is_generated_name(key: &str) -> bool {
             return has_uuid(name);
         }
     }
-    let is_log = is_named(directory.strip_suffix("/_sidecars").unwrap_or(directory), DELTA_LOG);
+    let is_in_log = is_named(directory.strip_suffix("/_sidecars").unwrap_or(directory), DELTA_LOG);
     let follows = |prefix: &&str| strip_shape(name, prefix).and_then(|it| strip_shape(it, UUID));
-    (is_log && has_uuid(name)) || DATA_PREFIXES.iter().any(|prefix| follows(prefix).is_some())
+    (is_in_log && has_uuid(name)) || DATA_PREFIXES.iter().any(|prefix| follows(prefix).is_some())
 }
 
 /// Returns whether the last component of a key contains a UUID.
@@ -90,6 +133,22 @@ pub fn has_uuid(key: &str) -> bool {
     // The first hyphen follows eight digits.
     let mut starts = name.match_indices('-').filter_map(|(at, _)| name.get(at.checked_sub(8)?..));
     starts.any(|rest| strip_shape(rest, UUID).is_some())
+}
+
+fn is_log(directory: &str) -> bool {
+    LOGS.iter().any(|log| is_named(directory, log))
+}
+
+/// Returns whether a file outside a log has a name that Paimon, Hudi or Lance may write again.
+fn is_pointer(directory: &str, name: &str) -> bool {
+    let is_of_paimon = |kind: &&str| {
+        is_named(directory, kind)
+            && (matches!(name, "LATEST" | "EARLIEST")
+                || name.strip_prefix(kind).is_some_and(|rest| rest.starts_with('-')))
+    };
+    name == "_latest.manifest"
+        || PAIMON_DIRECTORIES.iter().any(is_of_paimon)
+        || STATE_DIRECTORIES.iter().any(|it| is_named(directory, it))
 }
 
 fn is_named(directory: &str, name: &str) -> bool {
@@ -127,6 +186,16 @@ mod tests {
             ("t/metadata/v12.gz.metadata.json", Some(CommitFile::Pointer)),
             ("t/metadata/00003-UUID.metadata.json.gz", Some(CommitFile::CatalogTarget)),
             ("t/_delta_log/00000000000000000010.checkpoint.UUID.json", None),
+            ("t/snapshot/snapshot-3", Some(CommitFile::Pointer)),
+            ("t/branch/branch-b/snapshot/LATEST", Some(CommitFile::Pointer)),
+            ("t/schema/schema-0", Some(CommitFile::Pointer)),
+            ("t/.hoodie/20261226101500042.commit", Some(CommitFile::LogEntry)),
+            ("t/.hoodie/timeline/20261226101500042_2026.commit", Some(CommitFile::LogEntry)),
+            ("t/.hoodie/hoodie.properties", Some(CommitFile::Pointer)),
+            ("t.lance/_versions/3.manifest", Some(CommitFile::Pointer)),
+            ("t.lance/_refs/tags/best.json", Some(CommitFile::Pointer)),
+            ("disk/snapshot/block-3", None),
+            ("t/timeline/1.commit", None),
             ("t/_delta_log/", None),
             ("t/my_delta_log/1.json", None),
             ("t/metadata/model.metadata.json", None),
@@ -166,8 +235,8 @@ mod tests {
     #[test]
     fn a_listing_is_in_the_log_with_or_without_a_slash() {
         for prefix in ["t/_delta_log", "t/_delta_log/", "t/_delta_log/000"] {
-            assert_eq!(delta_log_of(prefix), Some("t/_delta_log"));
+            assert_eq!(log_of(prefix), Some("t/_delta_log"));
         }
-        assert_eq!(delta_log_of("t/").or(delta_log_of("t/_delta_log/_sidecars/")), None);
+        assert_eq!(log_of("t/").or(log_of("t/_delta_log/_sidecars/")), None);
     }
 }

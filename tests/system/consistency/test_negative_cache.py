@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whoever can read a commit can open the files that it names, and other absences stay cached."""
 
+import contextlib
 import os
 
 import pytest
@@ -32,8 +33,8 @@ def on_mount(node, key):
         return None
 
 
-def check_commits(put, committed, opened):
-    """Reads each commit through `committed`, and the file that it names through `opened`."""
+def check_commits(put, committed, opened, caching=(on_mount,)):
+    """Reads each commit through `committed`, and the file that it names through `opened`. The readers in `caching` cache absences."""
     cases = [(over_s3, on_mount, "t/part-1"), (over_s3, over_s3, "t/part-2"), (over_s3, on_mount, "t/day=3/part"),
              (on_mount, over_s3, "t/part-4"), (on_mount, on_mount, "t/part-5")]
     for at in range(len(cases)):
@@ -42,7 +43,7 @@ def check_commits(put, committed, opened):
         assert [read_part(opened, part) for _ in range(2)] == [None, None]
         put(part, b"rows")
         put(f"log-{at}/commit", part.encode())
-        assert read_part(opened, part) is None, "the absence is cached"
+        assert read_part(opened, part) == (None if read_part in caching else b"rows")
         assert read_commit(committed, f"log-{at}/commit") == part.encode()
         assert read_part(opened, part) == b"rows", part
 
@@ -50,7 +51,23 @@ def check_commits(put, committed, opened):
 @pytest.mark.parametrize("settings", [{"writable": False, "freshness": "immutable"}, {}])
 def test_a_commit_outdates_absences(site, settings):
     node = site.node(**settings)
-    check_commits(site.put, node, node)
+    check_commits(site.put, node, node, (on_mount, over_s3) if settings else (on_mount,))
+
+
+def test_a_writer_that_checks_a_name_finds_a_file_that_was_just_written_at_the_store(site):
+    def head(node, key):
+        with contextlib.suppress(ClientError):
+            return node.s3.head_object(Bucket="lake", Key=key)
+
+    def command(verb):
+        return lambda node, key: node.cli(verb, f"/lake/{key}", check=False).returncode == 0
+
+    for node_number, node in enumerate(site.cluster()):
+        for number, exists in enumerate([head, over_s3, command("stat"), command("cat")]):
+            key = f"checked/{node_number}-{number}"
+            assert not exists(node, key)
+            site.put(key, b"theirs")
+            assert exists(node, key), key
 
 
 def test_a_commit_outdates_the_absences_of_other_nodes(site):

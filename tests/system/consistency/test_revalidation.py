@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Cached files stay warm beyond their freshness: by listings, by a peer's answer, or by a rule."""
 
+import contextlib
 import json
 import random
 import time
 
 import pytest
+from botocore.exceptions import ClientError
 from support.harness import until
 from support.idle import until_idle
 from support.table_site import Site
@@ -104,6 +106,29 @@ def test_a_listing_shows_changes_in_time_and_stops_with_the_readers(site):
     site.proxy.reset()
     let_expire()
     assert site.proxy.requests() == 0
+
+
+@pytest.mark.parametrize("front_end", ["s3", "mount"])
+def test_a_denial_at_the_store_reaches_files_that_are_read_often(site, front_end):
+    node = site.node(freshness=f"{FRESHNESS_S}s", writable=False)
+    node.cli("load", "/lake/set")
+    denied = KEYS[7::30]
+
+    def readable():
+        """Lists the files, as a query does, and counts those that can be read."""
+        node.s3.list_objects_v2(Bucket="lake", Prefix="set/7/")
+        count = 0
+        for key in denied:
+            with contextlib.suppress(ClientError, PermissionError):
+                count += bool(read(node, key, front_end))
+        return count
+
+    assert readable() == len(denied)
+    site.proxy.faults({"match": {"path_contains": "/set/7/"}, "action": {"status": {"code": 403}}})
+    until(lambda: readable() == 0)
+    assert read(node, KEYS[0], front_end) == KEYS[0].encode()
+    site.proxy.faults()
+    assert readable() == len(denied)
 
 
 def test_a_node_accepts_the_fresh_answer_of_a_peer(site):

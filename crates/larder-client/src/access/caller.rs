@@ -86,6 +86,12 @@ impl Caller {
 }
 
 impl FrontEndKind {
+    /// Returns whether "not found" must come from the store. Writers over S3 and HTTP check a name
+    /// before they take it. The mount caches missing names as NFS does, and claims a new name.
+    pub(crate) fn needs_current_absence(self) -> bool {
+        matches!(self, Self::S3 | Self::Control)
+    }
+
     /// Returns the operation prefix in the access log, like `REST` in S3's logs.
     pub(super) fn log_prefix(self) -> &'static str {
         match self {

@@ -53,10 +53,9 @@ impl FileOpener {
         let guard = self.transfers.transfer_guard(caller, Action::Read, path);
         let mut access = self.authorizer.admit(caller, Action::Read, path)?;
         self.mounts.recall(caller, UploadScope::Name(path)).await?;
-        let reply = self
-            .delegated
-            .authorized_status((caller, &mut access), StatRequest::new(path.clone()))
-            .await?;
+        let needs_current_absence = caller.front_end.needs_current_absence();
+        let request = StatRequest { needs_current_absence, ..StatRequest::new(path.clone()) };
+        let reply = self.delegated.authorized_status((caller, &mut access), request).await?;
         access.record_version(&reply.status, reply.outcome);
         self.tree.record_open(path);
         self.handle((caller, path), reply.status, access, guard)

@@ -16,6 +16,9 @@ pub struct StatRequest {
     pub attributes: Option<MissingAttributes>,
     /// Whether to query the store even if the cached metadata is fresh.
     pub now: bool,
+    /// Whether "not found" must be current, because the caller may go on to create the file. If
+    /// set, the store is asked for a missing file wherever it is asked for a current listing.
+    pub needs_current_absence: bool,
     /// Whether the file is likely to be read next. If the store is queried, the same request then
     /// fetches a small file's content.
     pub expects_read: bool,
@@ -24,7 +27,13 @@ pub struct StatRequest {
 impl StatRequest {
     /// Creates a request for basic metadata, subject to the mount's freshness rule.
     pub fn new(path: Path) -> Self {
-        Self { path, attributes: None, now: false, expects_read: false }
+        Self {
+            path,
+            attributes: None,
+            now: false,
+            needs_current_absence: false,
+            expects_read: false,
+        }
     }
 
     /// Creates a request that includes the attributes set by the writer, such as content headers

@@ -31,6 +31,8 @@ struct FileAnswer<'a> {
     is_outdated: bool,
     /// Whether a cached listing page may contradict it.
     may_contradict: bool,
+    /// Whether it comes from a listing, which does not show that the file may be read.
+    is_listed: bool,
 }
 
 impl Invalidator {
@@ -67,8 +69,15 @@ impl Invalidator {
         let is_outdated = mount.history.timeline.last_change(&path.key) > sent
             || !self.interests.covers(Need::file(mount, &path.key), sent)
             || (state == PathState::Absent && !self.interests.covers(Need::absences(mount), sent));
-        let answer =
-            FileAnswer { path, state, is_leaf: None, sent, is_outdated, may_contradict: true };
+        let answer = FileAnswer {
+            path,
+            state,
+            is_leaf: None,
+            sent,
+            is_outdated,
+            may_contradict: true,
+            is_listed: false,
+        };
         if !mount.forgets_answers_from(sent) {
             self.learn(mount, answer);
             mount.history.timeline.record_answer(&path.key, self.clock.timestamp());
@@ -109,6 +118,7 @@ impl Invalidator {
             || !has_lease
             || others.contains(&false);
         let mut is_current = self.expire_unlisted(mount, &key.request, listed) && !has_changes;
+        self.rotate_access_checks(mount, &key.request, &listed.page);
         let files = listed.page.entries.iter().filter(|entry| entry.status.version.is_known());
         let contradicted = self.listings.contradicted(&key.request.mount, &listed.page.entries);
         for ListEntry { key, status, .. } in files.clone() {
@@ -119,6 +129,7 @@ impl Invalidator {
                 sent,
                 is_outdated: !has_lease || (has_changes && timeline.last_change(key) > sent),
                 may_contradict: contradicted.contains(key),
+                is_listed: true,
             };
             is_current &= self.learn(mount, answer);
         }
@@ -185,7 +196,11 @@ impl Invalidator {
 
     /// Caches an answer, and returns whether it is the newest that this node knows.
     fn learn(&self, mount: &Mount, answer: FileAnswer<'_>) -> bool {
-        let FileAnswer { path, state, is_leaf, sent, is_outdated, may_contradict } = answer;
+        let FileAnswer { path, state, is_leaf, sent, is_outdated, may_contradict, is_listed } =
+            answer;
+        if state != PathState::Absent {
+            self.rules.record_file(path, sent.millis());
+        }
         let timeline = &mount.history.timeline;
         let known = self.metadata.cached_metadata(path);
         let differs = known.as_ref().is_some_and(|known| !agree(&known.state, &state));
@@ -193,7 +208,9 @@ impl Invalidator {
         if let Some(current) = current {
             if !is_outdated && (sent.millis() >= current.checked_at || self.is_ahead(current)) {
                 let is_leaf = is_leaf.unwrap_or(current.is_leaf);
-                self.metadata.put_metadata(path, MetadataEntry::new(state, sent.millis(), is_leaf));
+                let renews = !is_listed || !self.needs_own_request(mount, path, current);
+                let checked_at = if renews { sent.millis() } else { current.checked_at };
+                self.metadata.put_metadata(path, MetadataEntry::new(state, checked_at, is_leaf));
             }
             return !is_outdated;
         }

@@ -8,6 +8,7 @@ use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::{ContentClass, PageStore};
 use quick_cache::sync::Cache;
 
+use super::access_checks::AccessChecks;
 use crate::{
     interest::Interests,
     listing_cache::{ListingCache, ListingState, ServedVersions},
@@ -37,6 +38,7 @@ pub(crate) struct Invalidator {
     pub(super) router: Arc<PeerRouter>,
     pub(super) rules: Arc<RuleEngine>,
     pub(crate) interests: Arc<Interests>,
+    pub(super) access_checks: AccessChecks,
     /// When peers reported that they had changed a file.
     pub(crate) peer_writes: Cache<Path, UnixMillis>,
 }
@@ -61,6 +63,7 @@ impl Invalidator {
             router: Arc::clone(&interests.router),
             rules: Arc::clone(rules),
             interests: Arc::clone(interests),
+            access_checks: AccessChecks::default(),
             peer_writes: Cache::new(PEER_WRITES_MAX),
         })
     }

@@ -5,9 +5,11 @@
 //! - `invalidator` handles versions that a store no longer has.
 //! - `unlisted` handles cached files that are missing from a newer listing.
 //! - `absences` outdates "not found" results when a newer file appears.
+//! - `access_checks` finds the files that a store still lists, but has begun to deny.
 //! - `change` handles changes made through Larder.
 
 mod absences;
+mod access_checks;
 mod answers;
 mod change;
 mod invalidator;

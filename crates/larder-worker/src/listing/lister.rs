@@ -11,7 +11,7 @@ use std::{
 
 use larder_core::{
     Cause, Clock, Error, ErrorKind, Key, Path, Result, Timestamp,
-    table_layout::{CommitFile, ICEBERG_METADATA, delta_log_of},
+    table_layout::{CommitFile, log_of, may_show_commits},
 };
 use larder_protocol::wire::message::{ListPage, ListReply, ListRequest, ListStart};
 use larder_ufs::{
@@ -174,9 +174,8 @@ impl Lister {
         let has_commit = |page: &ListPage| {
             page.entries.iter().any(|entry| CommitFile::of(entry.key.as_str()).is_some())
         };
-        let directory = request.prefix.rsplit('/').nth(1);
-        let shows_commits = delta_log_of(&request.prefix).is_some()
-            || (directory == Some(ICEBERG_METADATA) && {
+        let shows_commits = log_of(&request.prefix).is_some()
+            || (may_show_commits(&request.prefix) && {
                 let cached = ListRequest { current: false, now: false, ..request.clone() };
                 self.fresh_page(mount, cached).is_some_and(|it| has_commit(&it.page))
             });

@@ -4,9 +4,11 @@
 //! A mount tracks the cost of a request to its store (`cost`), how many parallel requests saturate
 //! the store (`streams`), when its files were changed (`timeline`) or purged (`purge_times`),
 //! how new the files seen on it are (`watermark`) and which peers timed out on it (`unresponsive`).
-//! `verdict` decides whether cached metadata may be used.
+//! `verdict` decides whether cached metadata may be used, and `denials` whether a listing may
+//! renew it.
 
 mod cost;
+mod denials;
 mod freshness;
 mod freshness_rules;
 mod purge_times;

@@ -28,7 +28,7 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::sync::OnceCell;
 
 use super::{
-    cost::StoreCost, freshness_rules::FreshnessRules, purge_times::PurgeTimes,
+    cost::StoreCost, denials::LastDenial, freshness_rules::FreshnessRules, purge_times::PurgeTimes,
     streams::StreamController, timeline::Timeline, unresponsive::UnresponsivePeers,
     watermark::Watermark,
 };
@@ -90,6 +90,7 @@ pub(crate) struct MountHistory {
     pub(crate) purges: PurgeTimes,
     /// Absences that the store reported before this time are not used.
     pub(crate) watermark: Watermark,
+    pub(super) last_denial: LastDenial,
     is_retired: AtomicBool,
 }
 
@@ -228,8 +229,8 @@ impl Mount {
         matches!(self.record.kind, StoreKind::Snapshot | StoreKind::Hub)
     }
 
-    /// Returns whether listings must always be fetched from the store. `current` is set for
-    /// requests from query planners.
+    /// Returns whether listings and "not found" must always come from the store. `current` is set
+    /// for query planners, and for writers that check a name.
     pub(crate) fn bypasses_listing_cache(&self, current: bool) -> bool {
         match self.record.freshness {
             Freshness::Always => true,

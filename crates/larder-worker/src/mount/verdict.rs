@@ -2,9 +2,9 @@
 //! Decides whether cached metadata may be used, why, and for how long. The function is pure.
 //!
 //! A file follows its mount's freshness, unless it belongs to a table. The files that reveal a
-//! commit are revalidated on each open. A Delta reader lists the log before it reads the entries,
-//! so that listing revalidates them all. Files that are never written twice are revalidated once a
-//! day, so that those removed by a vacuum do not stay readable.
+//! commit are revalidated on each open. A Delta or Hudi reader lists the log before it reads the
+//! entries, so that listing revalidates them all. The files that a known table never writes twice
+//! are revalidated once a day, so that those removed by a vacuum do not stay readable.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use larder_core::{Freshness, UnixMillis, freshness::DEFAULT_MAX_AGE};
 
 /// The maximum age of the metadata of a file that is never written twice.
 pub(crate) const WRITE_ONCE_AGE_MAX: Duration = Duration::from_secs(86_400);
-/// For how long a listing of a Delta log revalidates its entries.
+/// For how long a listing of a log revalidates its entries.
 pub(crate) const LOG_LISTING_AGE_MAX: Duration = Duration::from_secs(5);
 /// Metadata from further in the future was cached before the clock was reset.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
@@ -22,9 +22,9 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 pub(crate) enum Subject {
     /// A file to which no rule of a table applies.
     File,
-    /// A file that is never written twice.
+    /// A file that its table never writes twice.
     WriteOnceFile,
-    /// An entry of a Delta log that was listed recently.
+    /// An entry of a log that was listed recently.
     ListedLogEntry,
     /// A file that reveals a table's latest commit, or its absence.
     Commit,

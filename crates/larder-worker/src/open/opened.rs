@@ -63,6 +63,8 @@ pub(crate) struct OpenIntent {
     /// Query the store directly, bypassing the metadata cache and peers. Set if a program is about
     /// to modify the file, or if a peer sent the request to this node as the owner of the data.
     pub(crate) from_store: bool,
+    /// Whether a cached "not found" is refused wherever a cached listing would be.
+    pub(crate) needs_current_absence: bool,
     /// Whether the read covers only a range of the file. The client may have computed that range
     /// from stale metadata; see [`crate::listing_cache::ServedVersions`].
     pub(crate) is_range_read: bool,
@@ -76,6 +78,7 @@ impl OpenIntent {
         predictor: None,
         urgency: Urgency::Foreground,
         from_store: false,
+        needs_current_absence: false,
         is_range_read: false,
     };
 

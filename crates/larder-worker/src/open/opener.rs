@@ -81,13 +81,17 @@ impl Opener {
         if let Some(known) = self.open_from_cache(mount, path, intent) {
             return known;
         }
+        // A peer's metadata may rest on a listing, which says nothing about the right to read.
+        let from_store = intent.from_store || self.invalidator.is_access_in_doubt(mount, path);
+        let needs_own_request = intent.from_store && intent.span.is_none();
+        let intent = OpenIntent { from_store, ..intent };
         let owner = self.owner_for_open(mount, path, intent);
         let file = || FileToOpen { mount: Arc::clone(mount), path: path.clone(), intent, owner };
         // Opens for writing and opens that always revalidate never join an in-flight request: they
         // need one that starts after this call.
-        let is_for_write = intent.from_store && intent.span.is_none();
         let is_commit = self.rules.commit_file(mount, path).is_some_and(|it| it != CatalogTarget);
-        if mount.freshness_of(path.key.name()) == Freshness::Always || is_commit || is_for_write {
+        let is_always_revalidated = mount.freshness_of(path.key.name()) == Freshness::Always;
+        if is_always_revalidated || is_commit || needs_own_request {
             return Arc::clone(self).open_in_store(file(), Priority::new(intent.urgency)).await;
         }
         for attempt in 0..OPEN_ATTEMPTS_MAX {
@@ -99,7 +103,9 @@ impl Opener {
             let work = |priority| {
                 is_own = true;
                 async move {
-                    // Another open may have completed since this caller checked the cache.
+                    // Another open may have completed since this caller checked the cache. Its "not
+                    // found" may be too old for the callers that join this one.
+                    let intent = OpenIntent { needs_current_absence: true, ..intent };
                     match this.open_from_cache(&file.mount, &file.path, intent) {
                         Some(known) => known,
                         None => this.open_in_store(file, priority).await,
@@ -108,7 +114,7 @@ impl Opener {
             };
             let opened = self.open_flights.run(key, intent.urgency, work).await;
             // Only the first request that this open joins can be older than the open.
-            if attempt == 0 && !is_own && !self.is_still_cached(mount, path, &opened) {
+            if attempt == 0 && !is_own && !self.is_still_cached(mount, path, intent, &opened) {
                 continue;
             }
             let opened = opened?;
@@ -149,7 +155,8 @@ impl Opener {
             .cached_metadata(path)
             .filter(|known| self.rules.verdict(mount, path, known).is_fresh())?;
         match known.state {
-            PathState::Absent => Some(Err(no_such_file(path))),
+            PathState::Absent => (!mount.bypasses_listing_cache(intent.needs_current_absence))
+                .then(|| Err(no_such_file(path))),
             PathState::Present(status) => intent
                 .is_satisfied_by(&status)
                 .then(|| Ok(ResolvedFile::new(status, known.checked_at, CacheOutcome::Hit))),
@@ -157,8 +164,16 @@ impl Opener {
     }
 
     /// Returns whether the cache would give the answer `opened`, if that came from the store.
-    fn is_still_cached(&self, mount: &Mount, path: &Path, opened: &Result<ResolvedFile>) -> bool {
-        let cached = self.open_from_cache(mount, path, OpenIntent::STAT);
+    fn is_still_cached(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        intent: OpenIntent,
+        opened: &Result<ResolvedFile>,
+    ) -> bool {
+        let needs_current_absence = intent.needs_current_absence;
+        let intent = OpenIntent { needs_current_absence, ..OpenIntent::STAT };
+        let cached = self.open_from_cache(mount, path, intent);
         match opened {
             Ok(opened) if opened.outcome == CacheOutcome::StaleIfError => true,
             Ok(opened) => {

@@ -128,8 +128,10 @@ impl Opener {
         let since_change = self.clock.timestamp().since(self.invalidator.last_change(mount, path));
         let lifetime = self.rules.lifetime(mount, path, Duration::ZERO).unwrap_or_default();
         match self.rules.commit_file(mount, path) {
-            None => lifetime.min(since_change.saturating_sub(CACHED_AGE_MIN)),
-            Some(_) => Duration::ZERO,
+            None | Some(CommitFile::CatalogTarget) => {
+                lifetime.min(since_change.saturating_sub(CACHED_AGE_MIN))
+            }
+            Some(CommitFile::LogEntry | CommitFile::Pointer) => Duration::ZERO,
         }
     }
 
@@ -255,7 +257,7 @@ impl Opener {
     /// metadata has the maximum age.
     pub(crate) fn cached_version(&self, mount: &Mount, path: &Path) -> Option<PeerResponse> {
         let known = self.metadata.cached_metadata(path)?;
-        let is_fresh = self.rules.verdict(mount, path, &known).is_fresh();
+        let is_fresh = self.rules.may_be_fresh_at_peer(mount, path, &known);
         let age =
             if is_fresh { self.clock.steady().since(known.checked_at) } else { Duration::MAX };
         let PathState::Present(status) = known.state else { return None };

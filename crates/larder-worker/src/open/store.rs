@@ -138,11 +138,9 @@ impl Opener {
             (Ok(OpenResponse::Unchanged | OpenResponse::FromPeer(..)), _) => {
                 Err(Error::internal("the store responded 'not modified', but no version is cached"))
             }
-            (Err(error), before) => self.handle_open_error(
-                mount,
-                path,
-                FailedOpen { error, before, known, requested_at },
-            ),
+            (Err(error), before) => {
+                self.handle_open_error(&file, FailedOpen { error, before, known, requested_at })
+            }
         }
     }
 
@@ -363,18 +361,30 @@ impl Opener {
                     .is_fresh())
     }
 
-    /// Handles a failed open: caches "not found", and serves stale metadata during an outage if
-    /// allowed.
-    fn handle_open_error(
-        &self,
-        mount: &Mount,
-        path: &Path,
-        failed: FailedOpen,
-    ) -> Result<ResolvedFile> {
+    /// Returns whether an open asked the store to confirm the entry `known`. The first read of a
+    /// listed file is no revalidation: that file may never have been readable, or may be archived.
+    fn was_revalidation(&self, file: &FileToOpen, known: &MetadataEntry) -> bool {
+        let FileToOpen { mount, path, intent, .. } = file;
+        let Some(status) = known.state.status() else { return false };
+        let is_due = intent.from_store || !self.rules.verdict(mount, path, known).is_fresh();
+        (intent.span.is_none() && is_due)
+            || self.pages.presence(mount.content(&path.key, status)).pages > 0
+    }
+
+    /// Handles a failed open: caches "not found" or a denial, and serves stale metadata during an
+    /// outage if allowed.
+    fn handle_open_error(&self, file: &FileToOpen, failed: FailedOpen) -> Result<ResolvedFile> {
+        let FileToOpen { mount, path, .. } = file;
         let FailedOpen { error, before, known, requested_at } = failed;
         match error.kind() {
             ErrorKind::NotFound => {
                 self.invalidator.cache_metadata(mount, path, PathState::Absent, requested_at);
+                Err(error)
+            }
+            ErrorKind::Denied => {
+                if known.is_some_and(|known| self.was_revalidation(file, &known)) {
+                    self.invalidator.record_denial(mount, path);
+                }
                 Err(error)
             }
             ErrorKind::Unavailable | ErrorKind::Exhausted => match (before, known) {

@@ -140,6 +140,7 @@ impl Reader {
         let intent = OpenIntent {
             attributes: request.attributes.then_some(MissingAttributes::Checksums),
             span: Some(request.span),
+            needs_current_absence: true,
             is_range_read: request.span != RangeSpec::All,
             ..OpenIntent::STAT
         };

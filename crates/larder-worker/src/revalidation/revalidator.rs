@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tells the planner of each file's first use in a period, and lists the pages that it asks for.
+//! Also sends the few single requests that show whether listed files may still be read.
 //!
 //! Locking: one mutex guards the planners. A hit does not wait for it: where that would be
 //! necessary, there are enough other hits to count.
@@ -19,13 +20,17 @@ use larder_protocol::wire::{
     bill::{PAGE_FILES, refresh_lead},
     message::{CacheOutcome, ListRequest, ListStart},
 };
+use larder_ufs::priority::Urgency;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::planner::{Listed, Moment, Page, Planner, Use};
 use crate::{
+    foundation::Foundation,
+    invalidation::Invalidator,
     listing::Lister,
     mount::{Mount, WorkerMounts},
+    open::{OpenIntent, Opener},
     resources::Resources,
     rules::RuleEngine,
 };
@@ -51,14 +56,17 @@ pub(crate) struct Revalidator {
     mounts: Arc<WorkerMounts>,
     rules: Arc<RuleEngine>,
     lister: Arc<Lister>,
+    opener: Arc<Opener>,
+    invalidator: Arc<Invalidator>,
     clock: Clock,
 }
 
 impl Revalidator {
     pub(crate) fn new(
         resources: &Resources,
-        rules: &Arc<RuleEngine>,
+        foundation: &Foundation,
         lister: &Arc<Lister>,
+        opener: &Arc<Opener>,
     ) -> Arc<Self> {
         Arc::new(Self {
             planners: Mutex::default(),
@@ -66,14 +74,17 @@ impl Revalidator {
             recent: std::iter::repeat_with(AtomicU32::default).take(RECENT_FILES).collect(),
             listings: Semaphore::new(LISTINGS_MAX),
             mounts: Arc::clone(&resources.mounts),
-            rules: Arc::clone(rules),
+            rules: Arc::clone(&foundation.rules),
             lister: Arc::clone(lister),
+            opener: Arc::clone(opener),
+            invalidator: Arc::clone(&foundation.invalidator),
             clock: resources.clock.clone(),
         })
     }
 
     /// Records that a client has got a file's metadata, which was `age` old.
     pub(crate) fn record(self: &Arc<Self>, path: &Path, outcome: CacheOutcome, age: Duration) {
+        self.check_access_if_due(path, outcome);
         let is_young = outcome == CacheOutcome::Hit && age < LIFETIME_MIN / 2;
         let is_cached = matches!(outcome, CacheOutcome::Hit | CacheOutcome::Revalidated);
         if !is_cached || is_young && !self.has_ranges.load(Relaxed) {
@@ -103,6 +114,24 @@ impl Revalidator {
         }
     }
 
+    /// Asks the store in the background whether a file that was used may still be read, if it is
+    /// that file's turn. Unless the use was a hit, the store has just been asked.
+    pub(crate) fn check_access_if_due(&self, path: &Path, outcome: CacheOutcome) {
+        if self.invalidator.has_access_checks()
+            && let Ok(mount) = self.mounts.get(&path.mount)
+            && self.invalidator.take_access_check(&mount, path)
+            && outcome == CacheOutcome::Hit
+        {
+            let opener = Arc::clone(&self.opener);
+            let path = path.clone();
+            let intent =
+                OpenIntent { from_store: true, urgency: Urgency::Bulk, ..OpenIntent::STAT };
+            // The open caches what the store says, a denial too.
+            TaskKind::Revalidation
+                .spawn(async move { _ = opener.open_file(&mount, &path, intent).await });
+        }
+    }
+
     /// Records that the data of a file had to be fetched after its metadata was looked up.
     pub(crate) fn record_miss(&self, path: &Path) {
         if self.has_ranges.load(Relaxed)
@@ -120,7 +149,9 @@ impl Revalidator {
     /// Returns for how long a listing would keep a file fresh, if listings can do that.
     fn lifetime_of(&self, path: &Path) -> Option<(Arc<Mount>, Duration)> {
         let mount = self.mounts.get(&path.mount).ok()?;
-        let is_listed = mount.record.kind == StoreKind::Objects && path.key.version_id().is_none();
+        let is_listed = mount.record.kind == StoreKind::Objects
+            && path.key.version_id().is_none()
+            && !mount.doubts_access(path.key.name(), self.clock.steady());
         let lifetime = is_listed.then(|| self.rules.lifetime(&mount, path, Duration::ZERO))??;
         (lifetime >= LIFETIME_MIN).then_some((mount, lifetime))
     }

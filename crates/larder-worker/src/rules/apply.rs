@@ -20,7 +20,7 @@ use larder_protocol::wire::message::RuleReport;
 
 use super::{
     active::{ActiveRules, RulesRevision},
-    freshness::LogListings,
+    freshness::{KnownTables, LogListings},
     pins::PinnedFiles,
     rule::{Rule, RulePath},
     set::{CacheDecision, RuleSet},
@@ -47,6 +47,7 @@ pub(crate) struct RuleEngine {
     pub(super) pages: Arc<PageStore>,
     pub(super) clock: Clock,
     pub(super) log_listings: LogListings,
+    pub(super) known_tables: KnownTables,
 }
 
 impl RuleEngine {
@@ -64,6 +65,7 @@ impl RuleEngine {
             pages: Arc::clone(&resources.pages),
             clock: resources.clock.clone(),
             log_listings: LogListings::default(),
+            known_tables: KnownTables::default(),
         })
     }
 

@@ -110,7 +110,7 @@ impl fmt::Display for RulePath {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TableFormat {
-    /// Files are recognized by the names that common table writers generate.
+    /// Tables are recognized by their commit files, and their other files by generated names.
     #[default]
     Auto,
     /// Iceberg tables. No name with a UUID is written twice.

@@ -60,7 +60,9 @@ impl StatResolver {
         let mount = self.mounts.get(&request.path.mount)?;
         let attributes = request.attributes;
         let from_store = request.now;
-        let intent = OpenIntent { attributes, from_store, ..OpenIntent::STAT };
+        let needs_current_absence = request.needs_current_absence;
+        let intent =
+            OpenIntent { attributes, from_store, needs_current_absence, ..OpenIntent::STAT };
         if let Some(known) = self.opener.open_from_cache(&mount, &request.path, intent) {
             return Ok(self.stat_reply(&mount, &known?));
         }

@@ -177,7 +177,7 @@ impl TreeResources {
             && mount.record.kind != StoreKind::Directory
             && path.key.version_id().is_none()
             && !COLUMNAR.iter().any(|it| path.key.as_str().ends_with(it))
-            && !self.rules.is_write_once(mount, path)
+            && !self.rules.has_write_once_name(mount, path)
             && self.rules.lifetime(mount, path, Duration::ZERO) >= Some(LIFETIME_MIN)
             && self.rules.prefetch_setting(path) != Some(false)
             && self.router.owns(mount, &path.key, 0)

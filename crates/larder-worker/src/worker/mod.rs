@@ -356,7 +356,7 @@ impl Worker {
         let evictor = Evictor::new(&resources, &foundation);
         let loader = Loader::new(&resources, &foundation, &fetcher, &opener, &contents);
         let directories = CacheDirectories::new(&resources);
-        let revalidator = Revalidator::new(&resources, &foundation.rules, &lister);
+        let revalidator = Revalidator::new(&resources, &foundation, &lister, &opener);
         Self {
             pin_sweeper: PinSweeper::new(&resources, &foundation.rules, &lister),
             reader: Reader::new(&resources, &fetcher, &opener, &contents),

@@ -101,6 +101,7 @@ impl Worker {
             PeerOperation::CachedVersion { key } => {
                 let path = Path::new(envelope.mount, key);
                 let cached = self.opener.cached_version(&mount, &path);
+                self.revalidator.check_access_if_due(&path, CacheOutcome::Hit);
                 Ok(cached.unwrap_or(PeerResponse::Status(None, Duration::ZERO)))
             }
             PeerOperation::Load { path, status, age, range, displaces, is_replica, share } => {

@@ -28,6 +28,8 @@ pub(crate) struct CountingStore {
     /// Number of body bytes read from this store.
     pub(crate) bytes: Arc<AtomicU64>,
     pub(crate) down: AtomicBool,
+    /// Keys that start with this prefix are listed, but can't be read.
+    pub(crate) denied_prefix: Mutex<Option<String>>,
     /// Accept requests but never respond.
     pub(crate) hangs: AtomicBool,
     /// Each entry makes one body fail after that many bytes.
@@ -132,6 +134,7 @@ impl CountingStore {
             lists: AtomicU64::new(0),
             bytes: Arc::default(),
             down: AtomicBool::new(false),
+            denied_prefix: Mutex::default(),
             hangs: AtomicBool::new(false),
             breaks: Mutex::default(),
             chunk_max: Mutex::new(usize::MAX),
@@ -162,6 +165,13 @@ impl CountingStore {
             return Err(Error::unavailable("the store is down"));
         }
         Ok(())
+    }
+
+    fn check_access(&self, key: &Key) -> Result<()> {
+        match &*self.denied_prefix.lock().unwrap() {
+            Some(prefix) if key.as_str().starts_with(prefix) => Err(Error::denied("access denied")),
+            _ => Ok(()),
+        }
     }
 
     async fn hang_if_set(&self) {
@@ -243,12 +253,14 @@ impl UnderStorage for CountingStore {
     async fn stat(&self, key: &Key) -> Result<FileStatus> {
         self.count(&self.stats)?;
         self.hang_if_set().await;
+        self.check_access(key)?;
         self.memory.stat(key).await.map(|status| self.apply_fake_length(status))
     }
 
     async fn read(&self, key: &Key, span: RangeSpec, condition: &Condition) -> Result<ReadOutcome> {
         self.count(&self.reads)?;
         self.hang_if_set().await;
+        self.check_access(key)?;
         self.read_log.lock().unwrap().push(format!("{span:?} {condition:?}"));
         Ok(match self.memory.read(key, span, condition).await? {
             ReadOutcome::Content(mut content) => {

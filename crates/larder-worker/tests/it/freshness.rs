@@ -72,8 +72,28 @@ async fn always_revalidates_and_immutable_never_does() {
 }
 
 #[tokio::test]
-async fn not_found_is_cached_like_metadata() {
-    let fixture = WorkerFixture::new(options(Freshness::MaxAge(Duration::from_secs(60))));
+async fn by_default_only_the_mount_gets_a_cached_not_found() {
+    let fixture = WorkerFixture::new(FixtureOptions::default());
+    let stat = |key, needs_current_absence| {
+        fixture.worker.stat(StatRequest { needs_current_absence, ..StatRequest::new(path(key)) })
+    };
+    for key in ["read", "checked"] {
+        assert_eq!(stat(key, true).await.unwrap_err().kind(), ErrorKind::NotFound);
+    }
+    fixture.put("read", b"x");
+    fixture.put("checked", b"x");
+    assert_eq!(stat("checked", false).await.unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(fixture.store.requests(), 2);
+    assert_eq!(stat("checked", true).await.unwrap().status.length, 1);
+    assert_eq!(fixture.read("read", RangeSpec::All).await.unwrap().1, b"x");
+}
+
+#[tokio::test]
+async fn not_found_is_cached_for_a_freshness_that_the_user_has_set() {
+    let fixture = WorkerFixture::new(FixtureOptions {
+        is_freshness_chosen: true,
+        ..FixtureOptions::default()
+    });
     for _ in 0..3 {
         let error = fixture.read("nothing", RangeSpec::All).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::NotFound);
