@@ -3,8 +3,8 @@
 //!
 //! Larder uses this information to avoid features that a store does not support. A missing feature
 //! is detected in one of two ways. Either the store rejects a request that then succeeds without
-//! the feature, or a probe request shows that the store silently ignores it (write preconditions
-//! and key order).
+//! the feature, or a probe shows that the store lacks it. Only a probe decides on a write
+//! precondition.
 //!
 //! All mounts of an endpoint share the missing capabilities. They are persisted across restarts
 //! if a file is configured. If that file is lost, detecting each capability again costs one
@@ -249,18 +249,16 @@ impl StoreCapabilities {
                 capability,
                 MissingCapability::UploadChecksums | MissingCapability::Trailers
             );
-        is_known
-            || self
-                .all
-                .lock()
-                .missing
-                .get(&self.address)
-                .is_some_and(|missing| missing.contains(&capability))
+        let state = self.all.lock();
+        let is_found = state.missing.get(&self.address).is_some_and(|it| it.contains(&capability));
+        // What another bucket lacks does not undo a probe of this one.
+        is_known || (is_found && !state.confirmed.contains(&self.confirmation(capability)))
     }
 
     /// Records that the store does not support a capability.
     pub(crate) fn mark_missing(&self, capability: MissingCapability) {
         let mut state = self.all.lock();
+        state.confirmed.remove(&self.confirmation(capability));
         if !state.missing.entry(self.address.clone()).or_default().insert(capability) {
             return;
         }

@@ -82,5 +82,6 @@ def test_a_form_field_needs_a_condition_in_the_policy(larder):
     for value in [f"a{hidden}", hidden, f"a\r\n{hidden.replace('--x', '--xy')}"]:
         _, changes = reaching(larder, lambda value=value: post_form(larder, form, **{"x-ignore-this": value}))
         assert not any("x-amz-acl" in it.headers for it in changes)
+    larder.store.reply[1]["x-amz-server-side-encryption"] = "AES256"
     for field, status in [({"x-amz-server-side-encryption": "AES256"}, 204), ({"x-amz-invented": "1"}, 501)]:
         assert post_form(larder, larder.s3.generate_presigned_post("lake", "a", dict(field), [field])).status == status

@@ -9,7 +9,7 @@ use larder_client::{
     message::StatRequest,
     write::{Precondition, WriteRequest},
 };
-use larder_core::{Attributes, Error, ErrorKind, FileStatus, Key, Path, Version};
+use larder_core::{Attributes, Error, ErrorKind, FileStatus, Key, Path, StoreKind, Version};
 use larder_xml::XmlWriter;
 use s3s::{Body, S3Request, dto::Delete};
 
@@ -33,12 +33,11 @@ use crate::{
 const MD5: &str = "md5chksum";
 /// Prefixes of headers and parameters that only an S3 store can honour. Ignoring them could
 /// overwrite or delete a file that should be kept, or leave a file unlocked or unencrypted.
-const S3_ONLY_PREFIXES: [&str; 6] = [
+const S3_ONLY_PREFIXES: [&str; 5] = [
     "append",
     "x-amz-if-match-",
     "x-amz-object-lock-",
-    "x-amz-server-side-encryption-aws-kms-",
-    "x-amz-server-side-encryption-customer-",
+    "x-amz-server-side-encryption",
     "x-amz-write-offset-bytes",
 ];
 
@@ -51,11 +50,11 @@ pub(super) async fn handle(
     let CheckedHead { caller, call, operation } = head;
     let key = || Key::new(call.address.key()).map_err(|error| ErrorReply::from_error(&error));
     let path = || key().map(|key| Path::new(record.name.clone(), key));
-    let headers = request.headers.keys().map(|name| name.as_str().to_owned());
-    let mut names = headers.chain(call.query.iter().map(|(name, _)| name.to_ascii_lowercase()));
-    if let Some(name) =
-        names.find(|name| S3_ONLY_PREFIXES.iter().any(|start| name.starts_with(start)))
-    {
+    let headers = request.headers.iter().map(|(name, value)| (name.to_string(), value.as_bytes()));
+    let query =
+        call.query.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes()));
+    let unsupported = headers.chain(query).find(|(name, value)| !honours(&record, name, value));
+    if let Some((name, _)) = unsupported {
         let mount = &record.name;
         let message = format!(
             "The store of mount '{mount}' does not support {name}; remove it from the request"
@@ -90,6 +89,17 @@ pub(super) async fn handle(
             record.name,
             operation.name()
         ))),
+    }
+}
+
+/// Returns whether the store of `record` does what a header or parameter asks for.
+fn honours(record: &MountRecord, name: &str, value: &[u8]) -> bool {
+    match name {
+        // Google and Azure encrypt every object with a key of their own.
+        "x-amz-server-side-encryption" => value == b"AES256" && record.kind == StoreKind::Objects,
+        "x-amz-server-side-encryption-bucket-key-enabled" => value == b"false",
+        "x-amz-tagging" => value.is_empty(),
+        _ => !S3_ONLY_PREFIXES.iter().any(|start| name.starts_with(start)),
     }
 }
 

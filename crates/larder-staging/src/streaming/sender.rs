@@ -1,7 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The task that sends a draft's parts from the staging disk, and completes their upload.
+//!
+//! A file that outgrows the disk can be uploaded only once (`overflow`), and any file that is still
+//! being written may come to that. So the upload of such a file outlasts an outage of the store. A
+//! file that is closed and whole gives up sooner, because it can be sent again.
 
-use std::{future::ready, ops::Range, sync::Arc};
+use std::{future::ready, ops::Range, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use larder_client::{
@@ -9,7 +13,8 @@ use larder_client::{
     write::{FilePart, Precondition, ReadPart},
 };
 use larder_core::{
-    Attributes, ByteRange, Error, Fence, FileStatus, Path, Result, TaskKind, background::standby_if,
+    Attributes, ByteRange, Clock, Error, Fence, FileStatus, Path, Result, RetryPolicy, TaskKind,
+    background::standby_if,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -19,6 +24,12 @@ use tokio::{
 
 use super::parts::PartTable;
 use crate::staging::{StagedFile, Staging};
+
+/// Retries of a request of an upload that no other upload may be able to replace.
+const OUTAGE_RETRIES: RetryPolicy =
+    RetryPolicy::exponential(Duration::from_millis(500), Duration::from_secs(2))
+        .only_if(|error| error.is_transient() && !error.is_marked_permanent())
+        .with_total_max(Duration::from_secs(90));
 
 /// A part table that a draft shares with its sender.
 #[derive(Debug)]
@@ -116,14 +127,24 @@ async fn run(
     parts: &Arc<SharedParts>,
     mut requested: oneshot::Receiver<Completion>,
 ) -> Result<FileStatus> {
-    let UploadSpec { writer, path, attributes, base, .. } = spec.clone();
-    let upload = filesystem.writer().begin_upload(&writer, path, attributes, base).await?;
+    let clock = filesystem.clock();
+    let begin = || {
+        let UploadSpec { path, attributes, base, .. } = spec.clone();
+        filesystem.writer().begin_upload(&spec.writer, path, attributes, base)
+    };
+    // No part has been dropped yet, and the request to complete the upload waits unread.
+    let upload = outlast_outage(clock, || requested.is_empty(), begin).await?;
+    let is_needed =
+        || spec.staged.has_dropped_parts() || parts.table.lock().final_length().is_none();
     let mut sending = FuturesUnordered::new();
     let mut completion = None::<Completion>;
     let completion = loop {
         while sending.len() < upload.concurrency() {
             let Some((index, range)) = parts.table.lock().start_next() else { break };
-            sending.push(send(&upload, spec, parts, index, range));
+            let upload = &upload;
+            let attempt = move || send(upload, spec, parts, index, range.clone());
+            let sent = outlast_outage(clock, is_needed, attempt);
+            sending.push(sent.map(move |sent| (index, sent)));
         }
         if let Some(completion) = &completion {
             let offset = parts.table.lock().sent_until();
@@ -159,7 +180,7 @@ async fn send(
     parts: &Arc<SharedParts>,
     index: u32,
     range: Range<u64>,
-) -> (u32, Result<()>) {
+) -> Result<()> {
     // The first part is sent after the close, and no byte may change until the store has it.
     let can_read_all = index == 0 && !spec.staged.has_dropped_parts();
     let final_length = parts.table.lock().final_length().filter(|_| can_read_all);
@@ -179,7 +200,22 @@ async fn send(
     let range = ByteRange::new(range.start, range.end);
     let part = FilePart { number, range, read_for_checksum: Arc::clone(&read), read, final_length };
     match is_unchanged {
-        true => (index, upload.send_unchanged(&spec.writer, part).await),
-        false => (index, upload.send(&spec.writer, part).await),
+        true => upload.send_unchanged(&spec.writer, part).await,
+        false => upload.send(&spec.writer, part).await,
+    }
+}
+
+/// Repeats `request` during an outage of the store, for as long as this very upload `is_needed`.
+async fn outlast_outage<T, F: Future<Output = Result<T>>>(
+    clock: &Clock,
+    is_needed: impl Fn() -> bool,
+    request: impl Fn() -> F,
+) -> Result<T> {
+    let mut backoff = OUTAGE_RETRIES.backoff();
+    loop {
+        match request().await {
+            Err(error) if is_needed() && backoff.wait(&error, clock).await => {}
+            result => return result,
+        }
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     UnderStorage, WritePrecondition,
     http::UploadSource,
     layer::budget::{Access, BudgetShare},
-    multipart::{OpenStoreUpload, PartFlow, SentParts},
+    multipart::{COMPLETION_OUTAGE_MAX, OpenStoreUpload, PartFlow, SentParts},
     priority::{Priority, Urgency},
 };
 
@@ -94,7 +94,8 @@ impl OpenStoreUpload for OpenAdapterUpload {
         let parts = self.sent.manifest(length, self.key.name())?;
         let md5 = *self.md5.lock();
         let UploadResources { share, meter, .. } = &self.sink.uploader().resources;
-        let commit = self.sink.commit(Commit { parts, length, md5, precondition });
+        let outage_max = COMPLETION_OUTAGE_MAX;
+        let commit = self.sink.commit(Commit { parts, length, md5, precondition, outage_max });
         let priority = Priority::new(Urgency::Foreground);
         let access = Access::Write(self.key.name());
         share.with_permit(&priority, access, meter.count("write", commit)).await

@@ -4,7 +4,7 @@
 //! An adapter supplies a [`PartSink`]. Its [`Uploader`] sends the requests within the mount's
 //! limits, and feeds the sink from a sequential body; `open_upload` feeds it from a growing file.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt};
 use larder_async_trait::async_trait;
@@ -15,7 +15,11 @@ use parking_lot::Mutex;
 use crate::{
     NewFile, WritePrecondition,
     http::{StoreHttpClient, UploadSource},
-    layer::{budget::BudgetShare, meter::Meter, retry::Repeat},
+    layer::{
+        budget::BudgetShare,
+        meter::Meter,
+        retry::{Repeat, UPLOAD_OUTAGE_MAX},
+    },
     multipart::{PART_SIZE, PartFlow, PartLayout, UploadBuffer},
 };
 
@@ -44,6 +48,8 @@ pub(crate) struct Commit<'a> {
     pub(crate) length: u64,
     pub(crate) md5: Option<[u8; 16]>,
     pub(crate) precondition: WritePrecondition<'a>,
+    /// The longest outage of the store that the commit outlasts.
+    pub(crate) outage_max: Duration,
 }
 
 /// What admits and counts the requests of a mount's uploads, which bypass its layers.
@@ -88,7 +94,8 @@ impl Uploader {
         let send = |part| self.send_buffered(&flow, sink, part);
         let parts = flow.send_in_order(PartLayout::new(length, PART_SIZE), read, send).await?;
         let md5 = hasher.map(|it| it.lock().clone().finalize().into());
-        sink.commit(Commit { parts, length, md5, precondition }).await
+        sink.commit(Commit { parts, length, md5, precondition, outage_max: UPLOAD_OUTAGE_MAX })
+            .await
     }
 
     /// Creates the flow control for requests that concern the object `name`.
@@ -105,8 +112,19 @@ impl Uploader {
         operation: &'static str,
         request: impl Fn() -> F,
     ) -> Result<T> {
+        self.outlasting_step(flow, operation, Duration::ZERO, request).await
+    }
+
+    /// Like [`Self::step`], with retries that outlast an outage of up to `outage_max`.
+    pub(crate) async fn outlasting_step<T, F: Future<Output = Result<T>>>(
+        &self,
+        flow: &PartFlow,
+        operation: &'static str,
+        outage_max: Duration,
+        request: impl Fn() -> F,
+    ) -> Result<T> {
         let counted = || self.resources.meter.count(operation, Box::pin(request()));
-        flow.request(Error::is_transient, counted).await
+        flow.request(outage_max, Error::is_transient, counted).await
     }
 
     /// Sends the request that commits `name`, and again after the failures that `repeat` accepts.
@@ -116,6 +134,7 @@ impl Uploader {
     pub(crate) async fn commit_step<T, F: Future<Output = Result<T>>>(
         &self,
         name: &str,
+        outage_max: Duration,
         repeat: Repeat,
         request: impl Fn() -> F,
     ) -> Result<T> {
@@ -127,7 +146,7 @@ impl Uploader {
                 }
             })
         };
-        let result = self.flow(name).request(repeat, attempt).await;
+        let result = self.flow(name).request(outage_max, repeat, attempt).await;
         result.map_err(|error| unanswered.into_inner().unwrap_or(error))
     }
 

@@ -160,7 +160,7 @@ impl BlockUpload {
         let list = list.finish("BlockList");
         let send = || azure.send(head.clone(), OutgoingBody::from_bytes(list.clone()), name);
         let has_blocks = |error: &Error| !error.message().contains("InvalidBlockList");
-        let reply = azure.uploader.commit_step(name, has_blocks, send).await?;
+        let reply = azure.uploader.commit_step(name, commit.outage_max, has_blocks, send).await?;
         Ok(azure.written_status(name, commit.length, reply).await)
     }
 }

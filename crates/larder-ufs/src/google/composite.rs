@@ -5,7 +5,7 @@
 //! precondition, and a resumable upload is sequential. A composite object has the CRC-32C of its
 //! whole content, but no MD5.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_async_trait::async_trait;
@@ -54,26 +54,40 @@ impl CompositeUpload {
     async fn compose_all(&self, commit: Commit<'_>) -> Result<FileStatus> {
         let Self { google, name, attributes, .. } = self;
         let flow = google.uploader.flow(name);
-        let mut parts = commit.parts;
+        let Commit { mut parts, precondition, outage_max, .. } = commit;
         while parts.len() > SOURCES_MAX {
-            let groups: Vec<_> = parts.chunks(SOURCES_MAX).map(|it| self.join(&flow, it)).collect();
+            let groups: Vec<_> =
+                parts.chunks(SOURCES_MAX).map(|it| self.join(&flow, it, outage_max)).collect();
             let joined = stream::iter(groups).buffered(COMPOSE_CONCURRENCY).try_collect().await?;
             parts = joined;
         }
-        let compose = || google.compose(name, &parts, attributes, commit.precondition);
-        let object = google.uploader.commit_step(name, Error::is_transient, compose).await?;
+        let compose = || google.compose(name, &parts, attributes, precondition);
+        let object =
+            google.uploader.commit_step(name, outage_max, Error::is_transient, compose).await?;
         google.written_status(object).await
     }
 
     /// Replaces `parts` with one temporary object, and returns its name.
-    async fn join(&self, flow: &PartFlow, parts: &[String]) -> Result<String> {
+    async fn join(
+        &self,
+        flow: &PartFlow,
+        parts: &[String],
+        outage_max: Duration,
+    ) -> Result<String> {
         let Self { google, part_attributes, .. } = self;
         let name = self.temporary.new_name();
         let compose = || google.compose(&name, parts, part_attributes, WritePrecondition::None);
-        match self.temporary.create(google.uploader.step(flow, "write", compose)).await {
+        match self
+            .temporary
+            .create(google.uploader.outlasting_step(flow, "write", outage_max, compose))
+            .await
+        {
             // An attempt whose response was lost may have consumed the parts.
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                google.uploader.step(flow, "stat", || google.stat(&name)).await?;
+                google
+                    .uploader
+                    .outlasting_step(flow, "stat", outage_max, || google.stat(&name))
+                    .await?;
             }
             composed => drop(composed?),
         }

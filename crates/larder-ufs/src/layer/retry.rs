@@ -17,6 +17,9 @@
 //! A throttled call gets more attempts than a call to an unavailable store, because a throttling
 //! store is alive and will eventually respond. The deadline of a throttled call starts at its first
 //! failure, so that time spent waiting for admission is not counted.
+//!
+//! The parts and the completion of an upload are retried beyond these limits, to outlast a short
+//! outage: if one of them fails, the whole file has to be sent again.
 
 use std::{
     future::Future,
@@ -37,6 +40,11 @@ use crate::{
     UnderStorage, WritePrecondition,
     priority::{Priority, Urgency},
 };
+
+/// How long the parts and the completion of an upload are retried, from their first failure.
+pub(crate) const UPLOAD_OUTAGE_MAX: Duration = Duration::from_secs(10);
+/// The least delay between the attempts during an outage. Jitter adds as much again at most.
+const OUTAGE_DELAY: Duration = Duration::from_millis(500);
 
 /// Limits and backoff parameters for retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +112,8 @@ pub(crate) type Repeat = fn(&Error) -> bool;
 #[derive(Debug)]
 pub(crate) struct Retrier {
     limits_source: RetryLimitsSource,
+    /// How long after the first failure attempts go on, even if the limits are used up.
+    outage_max: Duration,
     clock: Clock,
     random: Arc<Random>,
 }
@@ -144,7 +154,10 @@ impl<S: UnderStorage> Retried<S> {
     /// Wraps `inner`.
     pub fn new(inner: S, limits: RetryLimits, clock: Clock, random: Arc<Random>) -> Self {
         let limits_source = RetryLimitsSource::Fixed(limits);
-        Self { inner, retrier: Retrier { limits_source, clock, random } }
+        Self {
+            inner,
+            retrier: Retrier { limits_source, outage_max: Duration::ZERO, clock, random },
+        }
     }
 
     /// Wraps `inner` with limits that follow `priority`. If the priority is raised during a
@@ -156,12 +169,18 @@ impl<S: UnderStorage> Retried<S> {
 
 impl Retrier {
     pub(crate) fn with_priority(priority: Priority, clock: Clock, random: Arc<Random>) -> Self {
-        Self { limits_source: RetryLimitsSource::ByPriority(priority), clock, random }
+        let limits_source = RetryLimitsSource::ByPriority(priority);
+        Self { limits_source, outage_max: Duration::ZERO, clock, random }
     }
 
     pub(crate) fn foreground(clock: &Clock) -> Self {
+        Self::outlasting(Duration::ZERO, clock)
+    }
+
+    /// Returns a foreground retrier that also outlasts an outage of up to `outage_max`.
+    pub(crate) fn outlasting(outage_max: Duration, clock: &Clock) -> Self {
         let limits_source = RetryLimitsSource::Fixed(RetryLimits::default());
-        Self { limits_source, clock: clock.clone(), random: Arc::default() }
+        Self { limits_source, outage_max, clock: clock.clone(), random: Arc::default() }
     }
 
     /// Runs `call` until it succeeds, or until the limits or `repeat` forbid another attempt.
@@ -198,7 +217,14 @@ impl Retrier {
         let since = if error.kind() == ErrorKind::Exhausted { failed_first } else { start };
         let spent = self.clock.elapsed().saturating_sub(since);
         let policy = self.limits_source.limits().policy(error.kind());
-        policy.delay(error, attempts - 1, spent, &self.random)
+        policy.delay(error, attempts - 1, spent, &self.random).or_else(|| {
+            let outage = self.clock.elapsed().saturating_sub(failed_first);
+            let policy = RetryPolicy::exponential(OUTAGE_DELAY, OUTAGE_DELAY)
+                .with_total_max(self.outage_max.checked_sub(OUTAGE_DELAY)?)
+                .with_retry_after_max(Duration::MAX)
+                .with_full_jitter();
+            Some(OUTAGE_DELAY + policy.delay(error, 0, outage, &self.random)?)
+        })
     }
 }
 

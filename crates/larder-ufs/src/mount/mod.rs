@@ -23,7 +23,7 @@ pub use self::{
 };
 pub use crate::{
     limits::default_concurrent_requests,
-    multipart::{OpenStoreUpload, needs_multipart},
+    multipart::{COMPLETION_OUTAGE_MAX, OpenStoreUpload, needs_multipart},
     s3::{
         BucketInfo, PassthroughRequest, PassthroughResponse, PreconditionKind, ReadyUpload,
         ResumableFile, SaveUploadToken, list_buckets, parse_completion, parse_copy,

@@ -103,7 +103,7 @@ pub fn open_in(
                 capabilities: context.capabilities.clone(),
             };
             let root = crate::s3::S3Root { bucket, prefix };
-            let store = Arc::new(S3Store::new(root, &settings, environment, adapter_context)?);
+            let store = S3Store::new(root, &settings, environment, adapter_context)?;
             s3 = Some(Arc::clone(&store));
             let share = share_of(store.authority());
             store.set_share(share.clone());

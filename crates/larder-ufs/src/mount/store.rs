@@ -143,12 +143,17 @@ impl MountedStore {
         if let Some(name) = request.name.as_ref().filter(|_| !request.method.is_safe()) {
             s3.forget_written(name);
         }
+        Box::pin(s3.check_encryption(&request.headers)).await?;
         let check = s3.precondition_check(&mut request).await?;
         let _permit = self.acquire_write_permit().await;
         let key = s3.key_of(request.name.as_deref().unwrap_or_default()).to_owned();
         let key = Access::by(&request.method, &key);
         let _admitted = share.admit(&Priority::new(Urgency::Foreground), key).await?;
-        let response = s3.forward_checked(request, check).await;
+        let response = match s3.rewrite_for_client(&mut request).boxed().await {
+            Ok(None) => s3.forward_checked(request, check).await,
+            Ok(Some(response)) => Ok(response),
+            Err(error) => Err(error),
+        };
         let throttle = response.as_ref().ok().and_then(PassthroughResponse::throttle);
         share.record(key, response.as_ref().err().or(throttle.as_ref()));
         response

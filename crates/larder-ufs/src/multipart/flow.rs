@@ -19,7 +19,7 @@ use super::{
 use crate::{
     layer::{
         budget::{Access, BudgetShare},
-        retry::{Repeat, Retrier},
+        retry::{Repeat, Retrier, UPLOAD_OUTAGE_MAX},
     },
     priority::{Priority, Urgency},
 };
@@ -141,12 +141,14 @@ impl PartFlow {
             }
             result
         };
-        self.request(repeat, measured).await
+        self.request(UPLOAD_OUTAGE_MAX, repeat, measured).await
     }
 
-    /// Sends a request, and again after the transient failures that `repeat` accepts.
+    /// Sends a request, and again after the transient failures that `repeat` accepts. The retries
+    /// outlast an outage of up to `outage_max`.
     pub(crate) async fn request<T, F: Future<Output = Result<T>>>(
         &self,
+        outage_max: Duration,
         repeat: Repeat,
         request: impl Fn() -> F,
     ) -> Result<T> {
@@ -157,7 +159,7 @@ impl PartFlow {
                 None => request.await,
             }
         };
-        Box::pin(Retrier::foreground(&self.clock).run(repeat, attempt)).await
+        Box::pin(Retrier::outlasting(outage_max, &self.clock).run(repeat, attempt)).await
     }
 
     /// Runs a request as soon as either an extra request permit or the upload's own is available.

@@ -16,6 +16,6 @@ mod window;
 pub(crate) use buffer::UploadBuffer;
 pub(crate) use flow::PartFlow;
 pub(crate) use layout::{PART_SIZE, PartLayout};
-pub use open::OpenStoreUpload;
 pub(crate) use open::SentParts;
+pub use open::{COMPLETION_OUTAGE_MAX, OpenStoreUpload};
 pub use window::needs_multipart;

@@ -4,13 +4,17 @@
 //! The caller chooses the parts, and may send one again. No part is buffered, and an idle upload
 //! holds no request permit.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{ByteRange, Error, FileStatus, Result, body::FilePart};
 use parking_lot::Mutex;
 
 use crate::WritePrecondition;
+
+/// How long the completion of such an upload is retried. The local file may have outgrown its disk,
+/// and then the parts in the store are the only copy.
+pub const COMPLETION_OUTAGE_MAX: Duration = Duration::from_secs(90);
 
 /// An upload that accepts parts. Dropping it aborts the upload.
 #[async_trait]
@@ -21,7 +25,8 @@ pub trait OpenStoreUpload: Send + Sync {
     /// Sends a part, which replaces an earlier one with its number.
     ///
     /// # Errors
-    /// Any error from the store or the file. Transient errors are retried a few times first.
+    /// Any error from the store or the file. Transient errors are retried for some seconds first.
+    /// The part can be sent again, unless the error is marked as permanent.
     async fn send(&self, part: &FilePart) -> Result<()>;
 
     /// Has the store copy a part from the same range of the upload's base. Returns `false` if it

@@ -3,9 +3,14 @@
 //! overwrite or delete a specific version.
 //!
 //! AWS enforces both headers on PUT, copies and multipart completion. Other stores may ignore a
-//! header ([`super::preconditions`]) or reject it. Once a store has rejected a header, Larder stops
-//! sending it. A caller that must not overwrite a file therefore also checks the file immediately
-//! before writing, unless the store is known to enforce the precondition.
+//! header or reject it. A header is left out only once a probe has shown that the store lacks it
+//! ([`super::preconditions`]). A refusal alone proves nothing: an ETag comes back with its content,
+//! so a store may be right to refuse a version that the object has again a moment later.
+//!
+//! A caller that must not overwrite a file also checks the file immediately before writing, unless
+//! the store is known to enforce the precondition.
+
+use std::sync::atomic::Ordering;
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method,
@@ -15,7 +20,6 @@ use larder_core::{Error, ErrorKind, Key, Result, Version};
 
 use crate::{
     WritePrecondition,
-    capabilities::MissingCapability,
     http::headers::{etag_version, value},
     layer::retry::Repeat,
 };
@@ -25,65 +29,104 @@ use super::{
     store::S3Store, write::UploadTarget,
 };
 
+/// When a write request may be sent again.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Resend {
+    /// Never, because its body is streamed.
+    Never,
+    /// With another form of its precondition. The caller handles transient errors.
+    AfterRefusal,
+    /// Also after a transient error.
+    Always,
+}
+
 impl S3Store {
     /// Runs a write `request` with the header for the target's precondition. `absent` and `version`
-    /// identify the `If-None-Match` and `If-Match` preconditions for this type of request.
+    /// identify the `If-None-Match` and `If-Match` preconditions for this type of request. The
+    /// caller holds a request permit.
     pub(super) async fn write_conditionally<T, F: Future<Output = Result<T>>>(
         &self,
         [absent, version]: [PreconditionKind; 2],
         target: &UploadTarget<'_>,
-        repeat: Repeat,
+        resend: Resend,
         request: impl Fn(HeaderMap) -> F,
     ) -> Result<T> {
         let request = &request;
-        let request = |headers: HeaderMap| {
+        let repeat: Repeat = match resend {
+            Resend::Always => Error::is_transient,
+            Resend::Never | Resend::AfterRefusal => |_| false,
+        };
+        let send = |headers: HeaderMap| {
             self.write_step(target.name, repeat, move || request(headers.clone()))
         };
-        let (capability, name, condition) = match target.precondition {
-            WritePrecondition::None => return request(HeaderMap::new()).await,
-            WritePrecondition::IfAbsent => {
-                (absent.missing_capability(), IF_NONE_MATCH, HeaderValue::from_static("*"))
-            }
+        let (kind, name, condition) = match target.precondition {
+            WritePrecondition::None => return send(HeaderMap::new()).await,
+            WritePrecondition::IfAbsent => (absent, IF_NONE_MATCH, HeaderValue::from_static("*")),
             // See [`super::marker`].
             WritePrecondition::IfVersion(_) if target.name.ends_with('/') => {
-                return request(HeaderMap::new()).await;
+                return send(HeaderMap::new()).await;
             }
-            WritePrecondition::IfVersion(it) => {
-                (version.missing_capability(), IF_MATCH, value(&it.to_etag())?)
-            }
+            WritePrecondition::IfVersion(it) => (version, IF_MATCH, self.if_match(version, it)?),
         };
-        if self.capabilities.is_missing(capability) {
-            return request(HeaderMap::new()).await;
+        if self.lacks(kind.missing_capability()) {
+            return send(HeaderMap::new()).await;
         }
-        let error = match request(HeaderMap::from_iter([(name.clone(), condition)])).await {
+        let error = match send(HeaderMap::from_iter([(name.clone(), condition.clone())])).await {
             Ok(made) => return Ok(made),
             Err(error) => error,
         };
-        match (error.kind(), target.precondition) {
+        let headers = match (error.kind(), target.precondition) {
             (ErrorKind::Stale, WritePrecondition::IfAbsent) => {
-                Err(Error::already_exists(format!("{} already exists", target.what)))
+                return Err(Error::already_exists(format!("{} already exists", target.what)));
             }
-            (ErrorKind::Stale, WritePrecondition::IfVersion(it))
-                if self.has_version(target.name, it).await? =>
-            {
-                // The target still has the expected version, so retry without the precondition. If
-                // the real cause was a changed copy source, the retry fails too.
-                let retried = request(HeaderMap::new()).await;
-                if retried.is_ok() {
-                    self.capabilities.mark_missing(capability);
-                }
-                retried
+            (ErrorKind::Stale, WritePrecondition::IfVersion(it)) => {
+                Box::pin(self.headers_after_mismatch(kind, target.name, it, &condition)).await?
             }
+            // Unless the store enforces the precondition, the caller has checked it.
             _ if rejects_header(&error, &name) => {
-                let retried = request(HeaderMap::new()).await;
-                // Mark the precondition as unsupported, unless the retry without it was rejected
-                // too: the store is then objecting to a different header.
-                if !retried.as_ref().is_err_and(|error| rejects_header(error, &name)) {
-                    self.capabilities.mark_missing(capability);
-                }
-                retried
+                (self.enforces_after_refusal(kind).await != Some(true)).then(HeaderMap::new)
             }
-            _ => Err(error),
+            _ => None,
+        };
+        match (headers, resend) {
+            (None, _) => Err(error),
+            (Some(headers), Resend::AfterRefusal | Resend::Always) => send(headers).await,
+            (Some(_), Resend::Never) => Err(Error::unavailable(format!(
+                "the store does not accept this form of {name} for {}; try again",
+                target.what
+            ))),
+        }
+    }
+
+    /// Returns the value of `If-Match` for `version`.
+    fn if_match(&self, kind: PreconditionKind, version: &Version) -> Result<HeaderValue> {
+        let is_unquoted =
+            self.unquotes_etags.load(Ordering::Relaxed) && self.known_enforcement(kind).is_none();
+        value(&if is_unquoted { version.to_string() } else { version.to_etag() })
+    }
+
+    /// Returns the headers with which to repeat a write whose `If-Match`, `refused`, got a 412.
+    /// Returns `None` if the refusal stands.
+    async fn headers_after_mismatch(
+        &self,
+        kind: PreconditionKind,
+        name: &str,
+        version: &Version,
+        refused: &HeaderValue,
+    ) -> Result<Option<HeaderMap>> {
+        if self.known_enforcement(kind) == Some(true) || !self.has_version(name, version).await? {
+            return Ok(None);
+        }
+        match self.enforces_after_refusal(kind).await {
+            Some(true) => Ok(None),
+            // Another client may have written during the probe.
+            Some(false) => Ok(self.has_version(name, version).await?.then(HeaderMap::new)),
+            // The store can't be probed, so the precondition stays. Ceph 16 accepts it if the ETag
+            // has no quotes. If the store refuses that form, the next write has quotes again.
+            None => {
+                self.unquotes_etags.store(refused.as_bytes().ends_with(b"\""), Ordering::Relaxed);
+                Ok(Some(HeaderMap::from_iter([(IF_MATCH, self.if_match(kind, version)?)])))
+            }
         }
     }
 
@@ -91,15 +134,13 @@ impl S3Store {
     ///
     /// Fails with `Stale` if the store finds a different version.
     pub(super) async fn remove_version(&self, key: &Key, version: &Version) -> Result<()> {
-        if !self.capabilities.is_missing(MissingCapability::RemovalConditions)
-            && !key.name().ends_with('/')
-        {
+        let kind = PreconditionKind::DeleteVersion;
+        if !self.lacks(kind.missing_capability()) && !key.name().ends_with('/') {
             let condition = HeaderMap::from_iter([(IF_MATCH, value(&version.to_etag())?)]);
-            match self.remove(key, condition).await {
-                Err(error) if rejects_header(&error, &IF_MATCH) => {
-                    self.capabilities.mark_missing(MissingCapability::RemovalConditions);
-                }
-                removed => return removed,
+            let removed = self.remove(key, condition).await;
+            let is_rejected = removed.as_ref().is_err_and(|it| rejects_header(it, &IF_MATCH));
+            if !is_rejected || self.enforces_after_refusal(kind).await == Some(true) {
+                return removed;
             }
         }
         self.remove(key, HeaderMap::new()).await

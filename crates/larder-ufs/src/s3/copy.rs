@@ -21,7 +21,7 @@ use crate::{
 
 use super::{
     client::S3Call,
-    conditional::rejects_header,
+    conditional::{Resend, rejects_header},
     endpoint::encode_path,
     list::date,
     parts::PartSource,
@@ -150,6 +150,9 @@ impl S3Store {
         let name = self.client.endpoint.name_to_write(to)?;
         let what = self.client.endpoint.uri(to);
         let target = UploadTarget { name: &name, what: &what, query: &[], precondition };
+        if self.must_rewrite(&from, &what) {
+            return Box::pin(self.rewrite_with(to, source, &copy, precondition)).await;
+        }
         if from.is_in_parts {
             let etag = self.copy_parts(from, &target, &copy).await?;
             return self.status_after_write(to, source.length, headers::version(&etag)).await;
@@ -165,7 +168,6 @@ impl S3Store {
             true => readable(from.store.tagging(from.key).await)?,
             false => None,
         };
-        let update = (from.key == to).then(|| self.in_place_updates.begin(to));
         let whole = |from| self.copy_single(from, &target, &copy, are_new);
         let mut copied = whole(from).await;
         if from.is_spurious_failure(&copied).await? {
@@ -177,7 +179,6 @@ impl S3Store {
         if let (Ok(_), Some((_, document))) = (&copied, tagging) {
             Box::pin(self.restore_tags(to, &document)).await?;
         }
-        drop(update);
         let version = match copied {
             Ok(Some((version, modified))) if version == source.version => {
                 let attributes = Some(attributes_after_write(copy.clone()));
@@ -231,7 +232,7 @@ impl S3Store {
             self.send_copy(call, "CopyObjectResult", &what)
         };
         let kinds = [PreconditionKind::CopyAbsent, PreconditionKind::CopyVersion];
-        let copy = self.write_conditionally(kinds, target, Error::is_transient, copy).await?;
+        let copy = self.write_conditionally(kinds, target, Resend::Always, copy).await?;
         let version = copy.text("ETag").and_then(headers::version);
         Ok(version.zip(copy.text("LastModified").and_then(date)))
     }
@@ -280,7 +281,12 @@ impl S3Store {
             .ok_or_else(|| Error::unavailable("the store returned no ETag for a copied part"))
     }
 
-    async fn send_copy(&self, call: S3Call<'_>, expected: &str, what: &str) -> Result<Element> {
+    pub(super) async fn send_copy(
+        &self,
+        call: S3Call<'_>,
+        expected: &str,
+        what: &str,
+    ) -> Result<Element> {
         // Mark copies as unsupported only if a plain copy is rejected. A part copy or a conditional
         // copy may be rejected merely for using parts or a precondition.
         let has_condition =

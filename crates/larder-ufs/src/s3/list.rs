@@ -6,8 +6,6 @@
 //! HEAD. The directory marker of the mount's own prefix is omitted, since an empty key is not a
 //! file. Other entries that cannot be represented are skipped and recorded.
 
-use std::time::Duration;
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{Method, StatusCode};
 use larder_core::{Error, ErrorKind, FileStatus, Key, Result, UnixMillis, Version};
@@ -37,64 +35,20 @@ const CLASS_MAX: usize = 64;
 /// Maximum number of consecutive empty listing pages. A page is empty if it covers only a directory
 /// marker or deleted keys.
 const EMPTY_PAGES_MAX: u32 = 1_000;
-/// How often a page is requested again because it lacks an object that is being updated.
-const REPEATS_MAX: u32 = 8;
-/// How long each of these requests waits for the update to end.
-const UPDATE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl S3Store {
     /// Returns the next non-empty page (or the last page), in the store's native order.
     pub(super) async fn list_native(&self, request: &ListRequest) -> Result<ListPage> {
-        let mut page = self.list_complete(request).await?;
+        let mut page = self.list_once(request).await?;
         for _ in 0..EMPTY_PAGES_MAX {
             if !page.entries.is_empty() || !page.prefixes.is_empty() {
                 break;
             }
             let Some(token) = page.next else { break };
             let request = ListRequest { start: ListStart::Token(token), ..request.clone() };
-            page = self.meter.count("list", self.list_complete(&request)).await?;
+            page = self.meter.count("list", self.list_once(&request)).await?;
         }
         Ok(page)
-    }
-
-    /// Returns one page. Requests it again if MinIO may have skipped an object; see
-    /// [`super::in_place`].
-    ///
-    /// Fails with `Unavailable` if every attempt has missed an object.
-    async fn list_complete(&self, request: &ListRequest) -> Result<ListPage> {
-        let mut watch = self.in_place_updates.watch();
-        let mut page = self.list_once(request).await?;
-        if self.client.server() != ServerKind::Minio {
-            return Ok(page);
-        }
-        let after = self.minio_start_name(&request.start);
-        for _ in 0..REPEATS_MAX {
-            let Some(update) = watch.missed(request, after.as_deref(), &page) else {
-                return Ok(page);
-            };
-            self.client.http.clock().timeout(UPDATE_WAIT_MAX, update.ended()).await;
-            watch = self.in_place_updates.watch();
-            page = self.meter.count("list", self.list_once(request)).await?;
-        }
-        match watch.missed(request, after.as_deref(), &page) {
-            None => Ok(page),
-            Some(update) => Err(Error::unavailable(format!(
-                "MinIO omits {} from listings while its metadata is being updated; try again",
-                self.client.endpoint.uri(&update.key)
-            ))),
-        }
-    }
-
-    /// Returns the name behind which a page of MinIO starts, relative to the mount.
-    fn minio_start_name(&self, start: &ListStart) -> Option<String> {
-        match start {
-            ListStart::Beginning => None,
-            ListStart::After(name) => Some(name.clone()),
-            ListStart::Token(token) => {
-                let name = minio_token_name(token)?;
-                name.strip_prefix(self.client.endpoint.prefix()).map(str::to_owned)
-            }
-        }
     }
 
     async fn list_once(&self, request: &ListRequest) -> Result<ListPage> {

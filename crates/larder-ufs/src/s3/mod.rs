@@ -11,8 +11,8 @@
 //! - `credentials`: finds credentials, and signs with them
 //! - `step`: retries the single requests of an operation
 //! - `read`, `list`, `write`, `buckets`, `copy`: the S3 operations
-//! - `upload`, `parts`: multipart uploads; `resumable`: uploads that survive a restart;
-//!   `open_upload`: uploads of a file that is still growing
+//! - `upload`, `parts`, `completion`: multipart uploads; `resumable`: uploads that survive a
+//!   restart; `open_upload`: uploads of a file that is still growing
 //! - `head`: parses response headers into metadata; `transcoding`: objects that the store would
 //!   decompress
 //! - `checksums`: upload checksums; `aws_chunked`: the encoding for trailing checksums
@@ -20,9 +20,10 @@
 //! - `conditional`: conditional writes; `preconditions`: tracks which preconditions the store
 //!   enforces; `probe`: tests the store to find out; `precondition_check`: evaluates unenforced
 //!   preconditions for S3 clients
-//! - `attributes`: encryption, Object Lock, tags and ACLs
+//! - `attributes`: encryption, Object Lock, tags and ACLs; `encryption`: detects a store that
+//!   ignores a request to encrypt
 //! - `order`: corrects listings that are sorted by directory; `marker`: ETags of directory markers
-//! - `in_place`: detects listings that have missed an object during its update
+//! - `rewrite`: changes the metadata of an object in MinIO without hiding it from listings
 //! - `sqs`: the queue to which a bucket sends its change notifications
 //! - `validation`: rejects requests that the store would apply to a different object
 //! - `error_response`: converts error responses to Larder errors; `xml`: shared XML documents
@@ -32,15 +33,16 @@ mod aws_chunked;
 mod buckets;
 mod checksums;
 mod client;
+mod completion;
 mod conditional;
 mod copy;
 mod credentials;
 mod directories;
+mod encryption;
 mod endpoint;
 mod error_response;
 mod forward;
 mod head;
-mod in_place;
 mod list;
 mod marker;
 mod open_upload;
@@ -51,6 +53,7 @@ mod preconditions;
 mod probe;
 mod read;
 mod resumable;
+mod rewrite;
 mod sqs;
 mod step;
 mod store;

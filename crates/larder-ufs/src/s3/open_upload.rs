@@ -21,7 +21,8 @@ use crate::{
     http::{UploadSource, headers},
     layer::budget::Access,
     layer::budget::BudgetShare,
-    multipart::{OpenStoreUpload, PartFlow, SentParts},
+    layer::retry::Retrier,
+    multipart::{COMPLETION_OUTAGE_MAX, OpenStoreUpload, PartFlow, SentParts},
     priority::{Priority, Urgency},
 };
 
@@ -31,7 +32,7 @@ use super::{
     endpoint::encode_path,
     parts::{ActiveUpload, UploadedPart},
     store::S3Store,
-    upload::UnfinishedUpload,
+    upload::{UnfinishedUpload, ends_upload},
     write::{UploadTarget, with_content_type},
 };
 
@@ -111,7 +112,8 @@ impl OpenStoreUpload for OpenS3Upload {
             let source = UploadSource::new((part.read)(part.range).await?, length);
             store.put_part(to, number, UploadPayload::Streamed(&source, length)).await
         };
-        self.sent.record(part, store.send_part(to, length, put)).await
+        let sent = self.sent.record(part, store.send_part(to, length, put)).await;
+        sent.map_err(|error| if ends_upload(&error) { error.permanent() } else { error })
     }
 
     async fn copy(&self, part: &FilePart) -> bool {
@@ -136,22 +138,29 @@ impl OpenStoreUpload for OpenS3Upload {
     ) -> Result<FileStatus> {
         let parts = self.sent.manifest(length, &self.uri)?;
         let priority = Priority::new(Urgency::Foreground);
+        let retrier = Retrier::outlasting(COMPLETION_OUTAGE_MAX, self.store.client.http.clock());
         if let Some(source) = self.source() {
-            let check = Box::pin(source.check_unchanged());
+            let check = Box::pin(retrier.run(Error::is_transient, || source.check_unchanged()));
             self.share.with_permit(&priority, Access::Read(self.key.name()), check).await?;
         }
         let Self { store, share, key, name, uri, unfinished, .. } = *self;
         let is_conditional = !matches!(precondition, WritePrecondition::None);
         let complete = async {
             let target = UploadTarget { precondition, ..target(&name, &uri) };
-            let complete = store.complete_conditionally(&target, unfinished.id(), parts);
+            let complete = store.complete_conditionally(
+                &target,
+                unfinished.id(),
+                parts,
+                COMPLETION_OUTAGE_MAX,
+            );
             let etag = store.meter.count("write", complete).await?;
             unfinished.mark_completed().await;
             let version = headers::version(&etag);
             if is_conditional {
-                return store.status_after_write(&key, length, version).await;
+                let status = || store.status_after_write(&key, length, version.clone());
+                return retrier.run(Error::is_transient, status).await;
             }
-            let status = store.fetch_status(&key).await?;
+            let status = retrier.run(Error::is_transient, || store.fetch_status(&key)).await?;
             match version.is_some_and(|version| version != status.version) {
                 true => Err(Error::stale(format!("another write hides the upload of {uri}"))),
                 false => Ok(status),

@@ -4,8 +4,9 @@
 //! Larder relies on a precondition only after seeing the store enforce it. A store that ignores a
 //! precondition returns 200, so the absence of an error proves nothing. Each precondition is
 //! assumed to be ignored until a probe shows that it is enforced. A precondition is probed the
-//! first time a write depends on it. The probe runs in a separate task, so that it cleans up even
-//! if the writer is cancelled. AWS S3 is not probed, because it defines these preconditions.
+//! first time a write depends on it, or is refused for no visible reason. The probe runs in a
+//! separate task, so that it cleans up even if the writer is cancelled. AWS S3 is not probed,
+//! because it defines these preconditions.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -121,13 +122,21 @@ struct ProbeAttempt {
     retry_at: Duration,
 }
 
+/// The request permit under which a probe runs.
+#[derive(Debug, Clone, Copy)]
+enum ProbePermit {
+    Own,
+    /// That of a writer that waits for the probe, and may hold the mount's last permit.
+    Borrowed,
+}
+
 impl S3Store {
     /// Returns whether the store enforces `kind`, probing it if needed, or `None` if still unknown.
     /// Probes write to the store, so call this only for authorized writers, and not while holding a
     /// request permit.
     pub(crate) async fn enforces(self: &Arc<Self>, kind: PreconditionKind) -> Option<bool> {
         if self.known_enforcement(kind).is_none() {
-            self.attempt(kind).await;
+            self.attempt(kind, ProbePermit::Own).await;
         }
         self.known_enforcement(kind)
     }
@@ -136,11 +145,25 @@ impl S3Store {
     /// for a slow probe, because the caller has no other way to write.
     pub(crate) async fn confirms(self: &Arc<Self>, kind: PreconditionKind) -> bool {
         if self.enforces(kind).await.is_none() {
-            let finished =
-                { self.probe_attempts.0.lock().get(&kind).map(|attempt| attempt.finished.clone()) };
-            self.client.http.clock().timeout(PROBE_ALL_TIMEOUT, OptionFuture::from(finished)).await;
+            self.wait_for_probe(kind).await;
         }
         self.known_enforcement(kind) == Some(true)
+    }
+
+    /// Like [`Self::enforces`], for a writer whose precondition the store has refused. The writer
+    /// holds a request permit, and waits for a slow probe.
+    pub(super) async fn enforces_after_refusal(&self, kind: PreconditionKind) -> Option<bool> {
+        if self.known_enforcement(kind).is_none() {
+            self.this.upgrade()?.attempt(kind, ProbePermit::Borrowed).await;
+            self.wait_for_probe(kind).await;
+        }
+        self.known_enforcement(kind)
+    }
+
+    async fn wait_for_probe(&self, kind: PreconditionKind) {
+        let finished =
+            { self.probe_attempts.0.lock().get(&kind).map(|attempt| attempt.finished.clone()) };
+        self.client.http.clock().timeout(PROBE_ALL_TIMEOUT, OptionFuture::from(finished)).await;
     }
 
     /// Returns whether the store is known to enforce `kind`, or `None` if unknown.
@@ -163,10 +186,12 @@ impl S3Store {
         let store = Arc::clone(self);
         let task = TaskKind::Probe.spawn(async move {
             store.with_permit(store.probe_versions()).await?;
-            join_all(PreconditionKind::ALL.map(|kind| store.probe_and_record(kind)))
-                .await
-                .into_iter()
-                .collect()
+            join_all(
+                PreconditionKind::ALL.map(|kind| store.probe_and_record(kind, ProbePermit::Own)),
+            )
+            .await
+            .into_iter()
+            .collect()
         });
         tokio::select! {
             ended = task => ended.map_err(Error::from_join)?,
@@ -178,7 +203,11 @@ impl S3Store {
 
     /// Returns a future for the probe of `kind`. Reuses the last probe if it is in progress or its
     /// retry backoff has not elapsed, and otherwise starts a new one.
-    fn attempt(self: &Arc<Self>, kind: PreconditionKind) -> Shared<BoxFuture<'static, ()>> {
+    fn attempt(
+        self: &Arc<Self>,
+        kind: PreconditionKind,
+        permit: ProbePermit,
+    ) -> Shared<BoxFuture<'static, ()>> {
         let clock = self.client.http.clock().clone();
         let now = clock.elapsed();
         let mut attempts = self.probe_attempts.0.lock();
@@ -189,7 +218,7 @@ impl S3Store {
         };
         let store = Arc::clone(self);
         let probe = TaskKind::Probe.spawn(async move {
-            if let Err(error) = store.probe_and_record(kind).await {
+            if let Err(error) = store.probe_and_record(kind, permit).await {
                 let store = store.authority();
                 tracing::info!(
                     store,
@@ -212,8 +241,13 @@ impl S3Store {
     }
 
     /// Probes one precondition and records the result.
-    async fn probe_and_record(&self, kind: PreconditionKind) -> Result<()> {
-        match self.with_permit(Box::pin(self.probe(kind))).await? {
+    async fn probe_and_record(&self, kind: PreconditionKind, permit: ProbePermit) -> Result<()> {
+        let probe = self.probe(kind).boxed();
+        let is_enforced = match permit {
+            ProbePermit::Own => self.with_permit(probe).await?,
+            ProbePermit::Borrowed => probe.await?,
+        };
+        match is_enforced {
             true => self.capabilities.mark_supported(kind.missing_capability()),
             false => self.capabilities.mark_missing(kind.missing_capability()),
         }

@@ -50,21 +50,38 @@ impl S3Store {
 
     async fn probe_once(&self, kind: PreconditionKind) -> Result<bool> {
         let slash = if kind == PreconditionKind::MarkerAbsent { "/" } else { "" };
+        let (mut probe, entry) = self.begin_probe(slash).await?;
+        let verdict = Box::pin(probe.run(kind)).await;
+        probe.finish(entry).await;
+        verdict
+    }
+
+    /// Writes a scratch object with `headers`, and returns the headers of the response.
+    pub(super) async fn probe_put(&self, headers: &[Header<'_>]) -> Result<HeaderMap> {
+        let (mut probe, entry) = self.begin_probe("").await?;
+        let put = async {
+            probe.check_can_delete().await?;
+            probe.put(&probe.name.clone(), headers).await
+        };
+        let response = Box::pin(put).await;
+        probe.finish(entry).await;
+        Ok(response?.headers)
+    }
+
+    /// Names a scratch object, which ends with `suffix`, and journals it.
+    async fn begin_probe(
+        &self,
+        suffix: &str,
+    ) -> Result<(PreconditionProbe<'_>, Option<ProbeJournalEntry>)> {
         let id = Random::new().next();
-        let key = Key::new(&format!("{SNAPSHOTS}probe-{id:0ID_DIGITS$x}{slash}"))?;
+        let key = Key::new(&format!("{SNAPSHOTS}probe-{id:0ID_DIGITS$x}{suffix}"))?;
         let name = self.client.endpoint.name_to_write(&key)?;
-        let mut probe = PreconditionProbe { store: self, name, created: Vec::new(), upload: None };
         // A full state disk must not make the probe inconclusive.
         let entry = match self.journal.get() {
-            Some(journal) => journal.record_probe(&probe.name).await.ok(),
+            Some(journal) => journal.record_probe(&name).await.ok(),
             None => None,
         };
-        let verdict = Box::pin(probe.run(kind)).await;
-        probe.clean_up().await;
-        if let Some(entry) = entry {
-            entry.remove().await;
-        }
-        verdict
+        Ok((PreconditionProbe { store: self, name, created: Vec::new(), upload: None }, entry))
     }
 
     /// Removes what the probe of an earlier process may have created, unless it belongs to another
@@ -383,6 +400,13 @@ impl PreconditionProbe<'_> {
     async fn abort(&mut self) {
         if let Some(id) = self.upload.take() {
             self.store.record_and_abort(&self.name, &id).await;
+        }
+    }
+
+    async fn finish(self, entry: Option<ProbeJournalEntry>) {
+        self.clean_up().await;
+        if let Some(entry) = entry {
+            entry.remove().await;
         }
     }
 

@@ -17,6 +17,7 @@ use crate::{
     WritePrecondition,
     http::UploadSource,
     http::headers,
+    layer::retry::UPLOAD_OUTAGE_MAX,
     multipart::{PART_SIZE, PartLayout},
 };
 
@@ -139,7 +140,9 @@ impl S3Store {
         let name = self.client.endpoint.name_to_write(key)?;
         let what = self.client.endpoint.uri(key);
         let target = UploadTarget { name: &name, what: &what, query: &[], precondition };
-        let etag = self.complete_conditionally(&target, &ready.upload, ready.parts).await;
+        let etag = self
+            .complete_conditionally(&target, &ready.upload, ready.parts, UPLOAD_OUTAGE_MAX)
+            .await;
         // The store still lists the parts of such an upload, but will never complete it.
         if etag.as_ref().is_err_and(|error| error.message().contains(CONFLICT)) {
             self.record_and_abort(&name, &ready.upload).await;

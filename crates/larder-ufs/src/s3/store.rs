@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The S3 implementation of `UnderStorage`, which delegates each operation to its module.
 
-use std::sync::{Arc, OnceLock, atomic::AtomicBool};
+use std::sync::{Arc, OnceLock, Weak, atomic::AtomicBool};
 
 use larder_async_trait::async_trait;
 use larder_core::{Attributes, Clock, FileStatus, Key, MemoryBudget, RangeSpec, Result, Version};
@@ -21,8 +21,8 @@ use crate::{
 use super::{
     attributes::AttributeMemory,
     client::BucketClient,
+    encryption::EncryptionVerdicts,
     endpoint::{BucketEndpoint, S3Root},
-    in_place::InPlaceUpdates,
     preconditions::ProbeAttempts,
     transcoding::GzipHints,
 };
@@ -56,13 +56,17 @@ pub(crate) struct S3Store {
     pub(super) attribute_memory: AttributeMemory,
     pub(super) probe_attempts: ProbeAttempts,
     pub(crate) locks: KeyLocks,
-    pub(super) in_place_updates: InPlaceUpdates,
+    pub(super) encryption_verdicts: EncryptionVerdicts,
+    /// Whether `If-Match` is sent without quotes, while no probe has tested it.
+    pub(super) unquotes_etags: AtomicBool,
     /// Whether the store is known to support upload checksums.
     pub(super) supports_checksums: AtomicBool,
     /// The journal of multipart uploads that Larder itself started.
     pub(super) journal: journal::JournalCell,
     pub(super) opened_with: OpenedWith,
     is_executable: bool,
+    /// The store itself, for probes, which outlive the write that starts them.
+    pub(super) this: Weak<Self>,
 }
 
 /// What a store was opened with.
@@ -79,7 +83,7 @@ impl S3Store {
         settings: &S3Config,
         environment: &Environment,
         context: S3StoreContext,
-    ) -> Result<Self> {
+    ) -> Result<Arc<Self>> {
         let endpoint = BucketEndpoint::new(root, settings)?;
         let S3StoreContext { clock, meter, skipped, memory, capabilities } = context;
         let capabilities = capabilities.for_bucket(endpoint.authority(), &endpoint.bucket);
@@ -89,7 +93,7 @@ impl S3Store {
         let client = Arc::new(client);
         let gzip_hints = GzipHints::default();
         let is_executable = settings.executable;
-        Ok(Self {
+        Ok(Arc::new_cyclic(|this| Self {
             client,
             meter,
             skipped,
@@ -100,7 +104,8 @@ impl S3Store {
             attribute_memory: AttributeMemory::default(),
             probe_attempts: ProbeAttempts::default(),
             locks: KeyLocks::default(),
-            in_place_updates: InPlaceUpdates::default(),
+            encryption_verdicts: EncryptionVerdicts::default(),
+            unquotes_etags: AtomicBool::new(false),
             // Assume that AWS supports checksums. For a custom endpoint, support must be detected
             // first.
             supports_checksums: AtomicBool::new(settings.endpoint.is_none()),
@@ -110,7 +115,8 @@ impl S3Store {
                 environment: environment.clone(),
             },
             is_executable,
-        })
+            this: this.clone(),
+        }))
     }
 
     /// Sets the share of the request budget that admits this store's requests.

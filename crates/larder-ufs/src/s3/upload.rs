@@ -5,16 +5,13 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use futures::future::OptionFuture;
-use http::{
-    HeaderMap, HeaderValue, Method, StatusCode,
-    header::{CONTENT_LENGTH, CONTENT_TYPE},
-};
+use http::{HeaderMap, Method, StatusCode};
 use larder_core::{Error, Result, RetryPolicy, TaskKind, fence};
 use larder_xml::Element;
 
 use crate::{
-    http::{OutgoingBody, SLOW_RESPONSE_TIMEOUT},
-    layer::meter::Meter,
+    http::SLOW_RESPONSE_TIMEOUT,
+    layer::{meter::Meter, retry::UPLOAD_OUTAGE_MAX},
     multipart::{
         PartLayout,
         journal::{BACKGROUND_ABORT_RETRIES, UploadJournal, UploadJournalEntry},
@@ -24,8 +21,7 @@ use crate::{
 use super::{
     client::{BucketClient, S3Call},
     error_response,
-    parts::{ActiveUpload, PartSource, UploadedPart},
-    preconditions::PreconditionKind,
+    parts::{ActiveUpload, PartSource},
     step::DOCUMENT_MAX,
     store::S3Store,
     write::UploadTarget,
@@ -60,7 +56,8 @@ impl S3Store {
             if let PartSource::Object(source) = origin {
                 source.check_unchanged().await?;
             }
-            self.meter.count("write", self.complete_conditionally(target, id, sent)).await
+            let complete = self.complete_conditionally(target, id, sent, UPLOAD_OUTAGE_MAX);
+            self.meter.count("write", complete).await
         };
         let written = written.await;
         match &written {
@@ -135,42 +132,6 @@ impl S3Store {
         // Abort even if the upload could not be recorded.
         let entry = OptionFuture::from(journal).await.and_then(Result::ok);
         UploadAbort { journal_entry: entry, ..self.abort(name, upload) }.run().await;
-    }
-
-    /// Completes a multipart upload under the target's precondition, and returns the ETag.
-    pub(super) async fn complete_conditionally(
-        &self,
-        target: &UploadTarget<'_>,
-        upload: &str,
-        parts: Vec<UploadedPart>,
-    ) -> Result<String> {
-        let list = &xml::completion(parts.iter().map(|it| (&*it.etag, it.crc32.as_deref())));
-        let complete = |condition| self.complete(target, upload, list, condition);
-        let kinds = [PreconditionKind::CompleteAbsent, PreconditionKind::CompleteVersion];
-        self.write_conditionally(kinds, target, |error| !ends_upload(error), complete).await
-    }
-
-    async fn complete(
-        &self,
-        target: &UploadTarget<'_>,
-        upload: &str,
-        list: &str,
-        condition: HeaderMap,
-    ) -> Result<String> {
-        let query = [("uploadId", upload)];
-        let mut call = S3Call::new(Method::POST, Some(target.name)).query(&query);
-        call.wait = Some(SLOW_RESPONSE_TIMEOUT);
-        call.headers = condition;
-        call.headers.insert(CONTENT_LENGTH, HeaderValue::from(list.len()));
-        call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-        call.body = OutgoingBody::from_bytes(list.to_owned());
-        let reply = self.client.send(call).await?;
-        if reply.status() != StatusCode::OK {
-            return Err(self.client.response_error(reply, target.what).await);
-        }
-        let done =
-            self.parse_deferred_result(reply, "CompleteMultipartUploadResult", target.what).await?;
-        Ok(done.text("ETag").unwrap_or_default().to_owned())
     }
 
     /// Parses the result of a copy or multipart completion. Both return 200 before they finish, so

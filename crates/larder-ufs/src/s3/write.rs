@@ -26,7 +26,7 @@ use crate::{
 };
 
 use super::{
-    checksums::UploadPayload, client::S3Call, head, parts::PartSource,
+    checksums::UploadPayload, client::S3Call, conditional::Resend, head, parts::PartSource,
     preconditions::PreconditionKind, store::S3Store,
 };
 
@@ -130,38 +130,42 @@ impl S3Store {
         source: &UploadSource,
         length: u64,
     ) -> Result<HeaderMap> {
-        let replaces = matches!(target.precondition, WritePrecondition::IfVersion(_));
-        let should_buffer = length <= BUFFERED_MAX || !self.supports_trailers() || replaces;
+        // A conditional write is sent again if the store turns out to lack the precondition.
+        let may_be_resent = match target.precondition {
+            WritePrecondition::None => false,
+            WritePrecondition::IfAbsent => {
+                self.known_enforcement(PreconditionKind::for_create(target.name, length)).is_none()
+            }
+            WritePrecondition::IfVersion(_) => true,
+        };
+        let should_buffer = length <= BUFFERED_MAX || !self.supports_trailers() || may_be_resent;
         let buffered = if should_buffer { self.try_buffer(source, length).await? } else { None };
         let payload = buffered
             .as_ref()
             .map_or(UploadPayload::Streamed(source, length), UploadPayload::Buffered);
+        self.put_payload(target, headers, payload, length).await
+    }
+
+    /// Sends the PUT of an object of `length` bytes under the target's precondition.
+    pub(super) async fn put_payload(
+        &self,
+        target: &UploadTarget<'_>,
+        headers: HeaderMap,
+        payload: UploadPayload<'_>,
+        length: u64,
+    ) -> Result<HeaderMap> {
         let put = |condition| {
             let mut headers = headers.clone();
             headers.extend(condition);
             self.put_bytes(target, headers, payload)
         };
-        let absent = PreconditionKind::for_create(target.name, length);
-        let refuses_conditions = || self.capabilities.is_missing(absent.missing_capability());
-        let refused = refuses_conditions();
-        // Detecting a spurious `If-Match` failure requires resending the body, so omit the
-        // precondition if the body is not buffered.
-        let precondition = if replaces && buffered.is_none() {
-            WritePrecondition::None
-        } else {
-            target.precondition
+        let resend = match payload {
+            UploadPayload::Streamed(..) => Resend::Never,
+            _ => Resend::Always,
         };
-        let kinds = [absent, PreconditionKind::PutVersion];
-        let conditional = UploadTarget { precondition, ..*target };
-        let response = self.write_conditionally(kinds, &conditional, payload.repeat(), put).await;
-        if response.is_err() && buffered.is_none() && refused != refuses_conditions() {
-            // The store rejected the precondition header, and the streamed body is already
-            // consumed, so the caller has to retry.
-            return Err(Error::unavailable(
-                "the store does not support conditional writes; try again",
-            ));
-        }
-        response
+        let kinds =
+            [PreconditionKind::for_create(target.name, length), PreconditionKind::PutVersion];
+        self.write_conditionally(kinds, target, resend, put).await
     }
 }
 

@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Create-only writes, against stores that enforce the precondition and stores that reject it.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -56,17 +59,23 @@ async fn rejected_precondition_is_dropped() {
     write(&*store, "b", b"").await.expect("one request each");
     let conditional_requests =
         server.heads().iter().filter(|head| head.contains(CONDITION)).count();
-    assert_eq!(conditional_requests, 1, "the missing capability should be remembered");
+    assert_eq!(conditional_requests, 2, "the first write, and the probe, which is remembered");
 }
 
 #[tokio::test]
 async fn unrelated_errors_keep_the_precondition_on_uploads() {
     let document = "<Error><Code>NotImplemented</Code><Message>A header you provided implies \
                     functionality that is not implemented</Message></Error>";
+    let probed = AtomicBool::new(false);
     let server = Server::with_responder(move |head| {
+        let is_probe =
+            head.starts_with("PUT") && head.contains("/probe-") && head.contains(CONDITION);
         let is_copy = head.contains("x-amz-copy-source");
         match head.contains("/odd") || (is_copy && head.contains(CONDITION)) {
             true => Reply::new("501 Not Implemented", "", document),
+            false if is_probe && probed.swap(true, Ordering::Relaxed) => {
+                Reply::new("412 Precondition Failed", "", "")
+            }
             false if is_copy => Reply::new("200 OK", "", "<CopyObjectResult></CopyObjectResult>"),
             false => Reply::new("200 OK", TAGGED, ""),
         }

@@ -95,11 +95,13 @@ impl PreconditionChecker {
         }
         // Prefer to check before a conditional PUT: MinIO locks the object during the upload, which
         // would block the check's HEAD request.
-        let is_conditional_put = mount.storage.is_s3()
-            && guard == PreconditionKind::PutAbsent
-            && !matches!(check, Precondition::Matches(_));
+        let kind = match check {
+            Precondition::Matches(_) => PreconditionKind::PutVersion,
+            Precondition::Absent | Precondition::Unique => guard,
+        };
+        let is_conditional_put = mount.storage.is_s3() && guard == PreconditionKind::PutAbsent;
         is_conditional_put
-            && (length <= SHORT_UPLOAD_MAX || mount.storage.enforces(guard).await != Some(false))
+            && (length <= SHORT_UPLOAD_MAX || mount.storage.enforces(kind).await != Some(false))
     }
 
     /// Locks the key and checks the precondition, if there is one. No other conditional writer on

@@ -2,17 +2,20 @@
 //! Multipart uploads of a local file that may still be growing. Only the completion changes the
 //! stored file. The parts are cached as they are sent.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
 };
 
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use larder_async_trait::async_trait;
-use larder_core::{Attributes, Error, FileStatus, Path, Result};
+use larder_core::{Attributes, Error, FileStatus, Path, Result, RetryPolicy};
 use larder_protocol::wire::write::{FilePart, OpenUpload, Precondition};
 use larder_ufs::{
-    mount::{OpenStoreUpload, PreconditionKind},
+    mount::{COMPLETION_OUTAGE_MAX, OpenStoreUpload, PreconditionKind},
     priority::Urgency,
 };
 use parking_lot::Mutex;
@@ -22,6 +25,11 @@ use crate::{
     mount::Mount,
     write::{condition::store_precondition, task::run_to_completion, writer::Writer},
 };
+
+/// The check before a completion outlasts the same outages as the completion itself.
+const CHECK_RETRIES: RetryPolicy =
+    RetryPolicy::exponential(Duration::from_millis(500), Duration::from_secs(2))
+        .with_total_max(COMPLETION_OUTAGE_MAX);
 
 /// Stands for the ETag of a part's last successful attempt, which is the one that is completed.
 const LATEST: &str = "latest";
@@ -138,8 +146,11 @@ impl OpenUpload for WorkerUpload {
                 }
                 Ok(status)
             });
-            let check = (check.as_ref(), Urgency::Foreground);
-            writer.checked_write((&mount, &path), check, complete).await
+            let urgency = Urgency::Foreground;
+            let check =
+                || writer.preconditions.lock_and_check(&mount, &path, check.as_ref(), urgency);
+            let _lock = CHECK_RETRIES.retry(&writer.clock, check).await?;
+            writer.checked_write((&mount, &path), (None, urgency), complete).await
         })
         .await
     }
