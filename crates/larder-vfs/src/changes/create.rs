@@ -148,8 +148,8 @@ impl Vfs {
         Ok(draft)
     }
 
-    /// Creates a file for open(2). In a cluster, a lock file with `O_EXCL` is saved at once, so
-    /// that the open fails on all nodes but one.
+    /// Creates a file for open(2). A lock file with `O_EXCL` is saved at once, so that the open
+    /// fails on all machines but one. Only a node on its own may leave it to write-back.
     pub(crate) async fn create_file(
         self: &Arc<Self>,
         name: &EntryName,
@@ -161,9 +161,8 @@ impl Vfs {
             flags if flags.contains(OFlags::TRUNC) => IfExists::Replace,
             _ => IfExists::Open,
         };
-        if self.coordinator.may_delay_saves()
-            || !(if_exists == IfExists::Fail && is_lock_file(name, flags))
-            || self.names.needs_placeholder(&self.names.locate(name)?.file)
+        if !(if_exists == IfExists::Fail && is_lock_file(name, flags))
+            || !Box::pin(self.saves_lock_file(name)).await?
         {
             return self.create_draft(name, mode, if_exists).await;
         }
@@ -183,6 +182,13 @@ impl Vfs {
             .await
             .inspect_err(|_| self.versions.discard_draft(&draft))?;
         Ok(draft)
+    }
+
+    /// Returns whether only an upload at its creation can make a lock file exclude other machines.
+    async fn saves_lock_file(&self, name: &EntryName) -> Result<bool> {
+        let file = self.names.locate(name)?.file;
+        let is_queued = self.coordinator.may_delay_saves() && self.names.writes_back(&file).await;
+        Ok(!is_queued && !self.names.needs_placeholder(&file))
     }
 
     /// Creates a regular file without opening it, and uploads it immediately.
@@ -324,5 +330,6 @@ fn is_temporary_name(name: &str, permissions: u16) -> bool {
 fn is_lock_file(name: &EntryName, flags: OFlags) -> bool {
     let name = name.name.to_string_lossy().to_ascii_lowercase();
     matches!(name.rsplit(['.', '-', '_']).next(), Some("lock" | "lockfile" | "lck" | "pid"))
+        || name.starts_with(".~lock.")
         || flags.contains(OFlags::RDWR | OFlags::NONBLOCK)
 }

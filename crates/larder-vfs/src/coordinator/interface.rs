@@ -39,8 +39,8 @@ pub(crate) trait Coordinator: Debug + Send + Sync {
     /// Returns whether inodes follow the renames and removals of other mounts.
     fn follows_renames(&self) -> bool;
 
-    /// Returns whether metadata, markers and lock files may reach the store after their call has
-    /// returned. They may not if a job's next call can come on another node.
+    /// Returns whether metadata, markers and queued lock files may reach the store after their call
+    /// has returned. They may not if a job's next call can come on another node.
     fn may_delay_saves(&self) -> bool;
 
     /// Returns whether the kernel passes file locks on to this process.
