@@ -136,7 +136,7 @@ impl Worker {
             PeerOperation::Changed(keys) => {
                 self.publisher.apply_changes_of_peer(&mount, &keys).await;
                 self.interests.release_listings(&mount, &keys);
-                Ok(PeerResponse::Ack)
+                Ok(self.publisher.removals.answer_change(&mount, &keys))
             }
             PeerOperation::Expire(keys) => {
                 self.publisher.expire_for_peer(&mount, &keys).await;

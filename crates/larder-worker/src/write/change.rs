@@ -17,11 +17,14 @@ use std::{
 };
 
 use futures::future::{join, join_all};
-use larder_core::{Clock, Freshness, Key, Path, TaskKind, Timestamp, UnixMillis};
+use larder_core::{Clock, Freshness, Key, Path, Result, TaskKind, Timestamp, UnixMillis};
 use larder_meta::{MetaStore, PathState};
 use larder_protocol::{member::WorkerId, wire::peer::PeerOperation};
 
-use super::notifier::Notifier;
+use super::{
+    exposed_removals::ExposedRemovals,
+    notifier::{Delivery, Notifier},
+};
 use crate::{
     foundation::Foundation,
     interest::{Need, Touched},
@@ -46,6 +49,7 @@ pub(crate) struct ChangePublisher {
     pub(super) invalidator: Arc<Invalidator>,
     pub(super) replaced: Arc<ReplacedVersions>,
     pub(crate) notifier: Arc<Notifier>,
+    pub(crate) removals: ExposedRemovals,
     /// When a peer last expired files here, in [`UnixMillis`]; 0 if none has.
     expired_by_peer_at: AtomicI64,
 }
@@ -59,6 +63,7 @@ impl ChangePublisher {
             invalidator: Arc::clone(&foundation.invalidator),
             replaced: Arc::clone(&foundation.replaced),
             notifier: Notifier::new(resources, &foundation.interests),
+            removals: ExposedRemovals::new(resources, &foundation.router),
             expired_by_peer_at: AtomicI64::new(0),
         })
     }
@@ -66,6 +71,29 @@ impl ChangePublisher {
     /// Applies file changes locally and notifies peers, so that later requests on any node see
     /// them, through any mount of the same location.
     pub(super) async fn publish_changes(&self, mount: &Mount, files: &[(Key, NewFileState)]) {
+        self.publish_in_all(mount, files).await;
+    }
+
+    /// Publishes a write that the store has accepted, and that began `age` ago.
+    ///
+    /// Fails if the move of an earlier version by another node may have removed it.
+    pub(super) async fn publish_write(
+        &self,
+        mount: &Mount,
+        key: &Key,
+        state: NewFileState,
+        age: Duration,
+    ) -> Result<()> {
+        let files = [(key.clone(), state)];
+        let publish = Box::pin(self.publish_in_all(mount, &files));
+        let confirmed = self.removals.confirm_write(mount, key, age, publish).await;
+        if confirmed.is_err() {
+            self.publish_changes(mount, &[(key.clone(), NewFileState::Unknown)]).await;
+        }
+        confirmed
+    }
+
+    async fn publish_in_all(&self, mount: &Mount, files: &[(Key, NewFileState)]) -> Delivery {
         let mut aliases = Vec::new();
         for other in self
             .mounts
@@ -82,12 +110,17 @@ impl ChangePublisher {
                 aliases.push(async move { self.publish_in(&other, &changes).await });
             }
         }
-        join(self.publish_in(mount, files), join_all(aliases)).await;
+        let (mut delivery, others) = join(self.publish_in(mount, files), join_all(aliases)).await;
+        for other in others {
+            delivery.is_incomplete |= other.is_incomplete;
+            delivery.removals.extend(other.removals);
+        }
+        delivery
     }
 
-    async fn publish_in(&self, mount: &Mount, files: &[(Key, NewFileState)]) {
+    async fn publish_in(&self, mount: &Mount, files: &[(Key, NewFileState)]) -> Delivery {
         if files.is_empty() {
-            return;
+            return Delivery::default();
         }
         let _in_flight = self.notifier.in_flight.enter();
         let written = files
@@ -101,7 +134,7 @@ impl ChangePublisher {
         }
         self.finish_locally(mount).await;
         let keys = files.iter().map(|(key, _)| key.clone()).collect();
-        self.notifier.notify(mount, &audience, keys, PeerOperation::Changed).await;
+        self.notifier.notify(mount, &audience, keys, PeerOperation::Changed).await
     }
 
     /// Returns the peers that would be told of a change to `key`.
@@ -110,6 +143,11 @@ impl ChangePublisher {
         let Some(peers) = interests.router.peers(mount) else { return Vec::new() };
         let touched = || Touched::by_change(mount, std::iter::once(key));
         interests.select(&interests.audience(mount, &[], touched).await, peers.reachable())
+    }
+
+    /// Makes sure that the other nodes tell this one when they write `key`.
+    pub(super) async fn watch(&self, mount: &Mount, key: &Key) {
+        self.invalidator.interests.hold(&[Need::file(mount, key)]).await;
     }
 
     /// Has all nodes revalidate files before their next use.

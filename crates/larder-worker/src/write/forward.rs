@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryFutureExt, future::OptionFuture, stream};
 use http::{
-    HeaderMap, HeaderName, StatusCode,
+    HeaderMap, HeaderName, Method, StatusCode,
     header::{CONTENT_LENGTH, ETAG},
 };
 use larder_core::{
@@ -47,6 +47,10 @@ const QUEUED_MAX: usize = 4;
 const UNCACHEABLE_HEADERS: [&str; 2] =
     ["x-amz-server-side-encryption-customer-algorithm", "x-amz-write-offset-bytes"];
 
+/// The reply to a copy or a completion that may be lost. S3 also sends such errors with status 200.
+const UNCONFIRMED_WRITE: &str = "<Error><Code>InternalError</Code><Message>The object may have \
+    been removed by a rename on another node; write it again</Message></Error>";
+
 /// Passes S3 requests through to an S3 store.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
@@ -57,6 +61,14 @@ pub(crate) struct Forwarder {
     uploads: ForwardedUploads,
     sources: Arc<CopySources>,
     locks: Arc<MoveLocks>,
+}
+
+/// A request that has been sent to the store.
+struct Forwarded {
+    mount: Arc<Mount>,
+    started: UnixMillis,
+    /// Whether it writes the file that its effect names, and the store has not refused that.
+    is_write: bool,
 }
 
 impl Forwarder {
@@ -124,19 +136,19 @@ impl Forwarder {
             false => (BodyCaching::Nothing, body),
         };
         let source = cacheable.then(|| self.cached_source(&effect, &headers)).flatten();
+        let is_write = writes_file(&effect, &method);
         let request =
             PassthroughRequest { name, method, query, headers, length, body, trailer, signer };
-        let response = match mount.record_result(mount.storage.forward(request).await) {
-            Ok(response) => response,
-            Err(error) => {
-                self.publisher.publish_changes(&mount, &changed_by(&effect)).await;
-                return Err(error);
-            }
-        };
+        let response = mount.record_result(mount.storage.forward(request).await);
+        if response.is_err() {
+            self.publisher.publish_changes(&mount, &changed_by(&effect)).await;
+        }
+        let response = response?;
         record_server_error(&mount, response.status);
+        let sent = Forwarded { mount, started, is_write: is_write && response.status.is_success() };
         if response.status.is_client_error() {
-            self.expire_after_conflict(&mount, &effect, response.status);
-            return Ok(self.deferred_reply((mount, started), response, Effect::None, None));
+            self.expire_after_conflict(&sent.mount, &effect, response.status);
+            return Ok(self.deferred_reply(sent, response, Effect::None, None));
         }
         let etag = response.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
         let etag = etag.filter(|_| response.status.is_success());
@@ -150,22 +162,22 @@ impl Forwarder {
                 let now = version.map_or(NewFileState::Unknown, |version| {
                     NewFileState::Version(version, length)
                 });
-                self.publish(&mount, vec![(key, now)], started).await;
+                self.publish(&sent, vec![(key, now)]).await?;
                 Ok(reply(response))
             }
             (effect, BodyCaching::Part(part)) => {
                 if let Some(etag) = etag {
                     part.set_etag(etag);
                 }
-                Ok(self.deferred_reply((mount, started), response, effect, None))
+                Ok(self.deferred_reply(sent, response, effect, None))
             }
             // An empty response has no body to hold back, so publish the change before replying.
             (effect, _) if has_empty_body(&response) => {
-                let changed = self.changes_from_response(&mount, &effect, &[], None).await;
-                self.publish(&mount, changed, started).await;
+                let changed = self.changes_from_response(&sent.mount, &effect, &[], None).await;
+                self.publish(&sent, changed).await?;
                 Ok(reply(response))
             }
-            (effect, _) => Ok(self.deferred_reply((mount, started), response, effect, source)),
+            (effect, _) => Ok(self.deferred_reply(sent, response, effect, source)),
         }
     }
 
@@ -178,20 +190,23 @@ impl Forwarder {
         }
     }
 
-    /// Publishes the changes of a request that began at `started`. The state of a file that has
-    /// been purged since is not cached.
-    async fn publish(
-        &self,
-        mount: &Mount,
-        mut files: Vec<(Key, NewFileState)>,
-        started: UnixMillis,
-    ) {
+    /// Publishes the changes of a request. The state of a file that has been purged since the
+    /// request began is not cached.
+    ///
+    /// Fails if the request has written a file that may be lost.
+    async fn publish(&self, sent: &Forwarded, mut files: Vec<(Key, NewFileState)>) -> Result<()> {
+        let Forwarded { mount, started, is_write } = sent;
         for (key, state) in &mut files {
-            if mount.history.purges.purged_since(key, started) {
+            if mount.history.purges.purged_since(key, *started) {
                 *state = NewFileState::Unknown;
             }
         }
+        if let ([(key, state)], true) = (&files[..], is_write) {
+            let age = self.clock.steady().since(*started);
+            return self.publisher.publish_write(mount, key, state.clone(), age).await;
+        }
         self.publisher.publish_changes(mount, &files).await;
+        Ok(())
     }
 
     /// Marks a file for revalidation after a conditional write has failed. The failure shows that
@@ -254,7 +269,7 @@ impl Forwarder {
     /// have been notified of the change.
     fn deferred_reply(
         self: Arc<Self>,
-        (mount, started): (Arc<Mount>, UnixMillis),
+        mut sent: Forwarded,
         response: PassthroughResponse,
         effect: Effect,
         source: Option<CachedSource>,
@@ -263,14 +278,20 @@ impl Forwarder {
         let PassthroughResponse { status, headers, mut body } = response;
         // Use a separate task, so that the change is published even if the client disconnects.
         TaskKind::Upload.spawn(inherit(async move {
-            let document = waiting(Wait::Store, collect_document(&mut body, &sender)).await;
+            let mut document = waiting(Wait::Store, collect_document(&mut body, &sender)).await;
+            sent.is_write &= document.as_deref().is_ok_and(|it| !is_error_document(it));
             let changed = self.changes_from_response(
-                &mount,
+                &sent.mount,
                 &effect,
                 document.as_deref().unwrap_or_default(),
                 source,
             );
-            self.publish(&mount, changed.await, started).await;
+            if let Err(error) = self.publish(&sent, changed.await).await {
+                document = match effect {
+                    Effect::Write(_) => Err(error),
+                    _ => Ok(Bytes::from_static(UNCONFIRMED_WRITE.as_bytes())),
+                };
+            }
             // The client may have disconnected.
             let _ = sender.send(document).await;
         }));
@@ -342,6 +363,20 @@ fn is_cacheable(headers: &HeaderMap, query: &[(String, String)]) -> bool {
     };
     let mut names = headers.keys().map(HeaderName::as_str).chain(parameters.iter().map(|it| &**it));
     parameters.iter().all(is_known) && !names.any(|name| UNCACHEABLE_HEADERS.contains(&name))
+}
+
+/// Returns whether a request gives a file new content.
+fn writes_file(effect: &Effect, method: &Method) -> bool {
+    match effect {
+        Effect::Write(_) | Effect::Copy { .. } | Effect::Complete { .. } => true,
+        // The copy of an earlier version.
+        Effect::Change(_) => method == Method::PUT,
+        _ => false,
+    }
+}
+
+fn is_error_document(document: &[u8]) -> bool {
+    document.windows(b"</Error>".len()).any(|it| it == b"</Error>")
 }
 
 /// Returns the files that a request may change.

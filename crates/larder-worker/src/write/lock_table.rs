@@ -33,6 +33,8 @@ struct HeldLock {
     lock: MoveLock,
     /// When the lock ends, unless it is renewed.
     expiry: Duration,
+    /// The peers that have granted a lock of this node.
+    granted_by: Vec<WorkerId>,
 }
 
 /// A change that has begun and not yet ended.
@@ -57,7 +59,7 @@ impl LockTable {
         } else if self.locks.iter().any(|it| excludes(&it.lock, lock) && !is_superseded(&it.lock)) {
             return LockReply::Refused;
         } else {
-            self.locks.push(HeldLock { lock: lock.clone(), expiry });
+            self.locks.push(HeldLock { lock: lock.clone(), expiry, granted_by: Vec::new() });
         }
         let mut changing = self.changes.values().flat_map(|change| &change.files);
         let is_written = self.changes.values().any(|it| holds_back(lock, it.kind, &it.files));
@@ -65,6 +67,17 @@ impl LockTable {
             true => LockReply::Draining,
             false => LockReply::Granted,
         }
+    }
+
+    pub(super) fn record_grants(&mut self, lock: &MoveLock, nodes: Vec<WorkerId>) {
+        if let Some(held) = self.locks.iter_mut().find(|held| held.lock == *lock) {
+            held.granted_by = nodes;
+        }
+    }
+
+    pub(super) fn granted_by(&self, lock: &MoveLock) -> Vec<WorkerId> {
+        let held = self.locks.iter().find(|held| held.lock == *lock);
+        held.map(|it| it.granted_by.clone()).unwrap_or_default()
     }
 
     pub(super) fn holds(&self, lock: &MoveLock, now: Duration) -> bool {

@@ -10,6 +10,7 @@
 //! - `forward` passes S3 requests through to an S3 store.
 //! - `multipart` uploads a file in parts.
 //! - `move_locks` holds back changes during a move, and `lock_table` has those barriers.
+//! - `exposed_removals` protects the writes that such a barrier has not reached.
 //! - `renames` lets the open files of other mounts follow a rename.
 //!
 //! Each change runs in its own task (`task`), because the caller may be cancelled after the store
@@ -23,6 +24,7 @@ mod condition;
 mod copy;
 mod copy_proof;
 mod digest;
+mod exposed_removals;
 mod forward;
 mod lock_table;
 mod move_locks;

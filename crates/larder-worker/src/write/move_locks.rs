@@ -7,10 +7,9 @@
 //! are told of changes to the file.
 //!
 //! A peer keeps a barrier as a lease that the mover renews. A mover that freezes loses its claim
-//! sooner, and then removes nothing. A move does not wait for a peer that is unreachable. Changes
-//! through that peer race like those made directly at the store, against which the removal's
-//! condition protects. A node that has just started asks its peers for their barriers before its
-//! first change.
+//! sooner, and then removes nothing. A move does not wait for a peer that is unreachable. The
+//! removal's condition protects the writes through that peer, or else `exposed_removals` does. A
+//! node that has just started asks its peers for their barriers before its first change.
 //!
 //! A move that is refused anywhere releases all that it has, so waits form no cycle.
 //!
@@ -166,6 +165,11 @@ impl MoveLocks {
         self.table.lock().barriers_of(self.id)
     }
 
+    /// Returns the peers that have granted a lock of this node.
+    pub(super) fn granted_by(&self, lock: &MoveLock) -> Vec<WorkerId> {
+        self.table.lock().granted_by(lock)
+    }
+
     /// Returns whether a change of `key` would have to wait for the rename of a directory.
     pub(super) fn is_renaming(&self, mount: &Mount, key: &Key) -> bool {
         !MoveGuard::is_in_scope() && self.table.lock().must_wait(&mount.record.store_uri(key))
@@ -247,12 +251,18 @@ impl MoveLocks {
         });
         let attempt = Attempt { locks: Arc::clone(self), lock: lock.clone(), _renewal: renewal };
         let began = self.clock.elapsed();
+        let mut granted_by = Vec::new();
         loop {
             let is_patient = self.clock.elapsed() < began + ANSWER_WAIT_MAX;
             let replies =
                 join_all(nodes.iter().map(|node| self.ask(*node, lock, is_patient))).await;
+            let granted = nodes.iter().zip(&replies).filter(|it| *it.1 == Some(LockReply::Granted));
+            granted_by.extend(granted.map(|(node, _)| *node));
             match replies.iter().flatten().copied().fold(lock_here(), LockReply::max) {
-                LockReply::Granted => return Ok(Some(attempt)),
+                LockReply::Granted => {
+                    self.table.lock().record_grants(lock, granted_by);
+                    return Ok(Some(attempt));
+                }
                 LockReply::Refused => return Ok(None),
                 LockReply::Draining if self.clock.elapsed() > began + DRAIN_WAIT_MAX => {
                     return Err(Error::exhausted(

@@ -9,7 +9,10 @@ use futures::future::join_all;
 use larder_core::{Clock, Key, Path, TaskKind, Timestamp, background::InFlightCounter};
 use larder_protocol::{
     member::WorkerId,
-    wire::peer::{PeerOperation, Peers},
+    wire::{
+        move_lock::MoveLock,
+        peer::{PeerOperation, PeerResponse, Peers},
+    },
 };
 use parking_lot::Mutex;
 
@@ -42,6 +45,15 @@ pub(crate) struct Notifier {
     interests: Arc<Interests>,
 }
 
+/// What the peers have answered to a notification.
+#[derive(Debug, Default)]
+pub(super) struct Delivery {
+    /// Whether a peer that was told has not answered.
+    pub(super) is_incomplete: bool,
+    /// The peers' recent removals of the changed files, which this node may not have waited for.
+    pub(super) removals: Vec<MoveLock>,
+}
+
 impl Notifier {
     pub(crate) fn new(resources: &Resources, interests: &Arc<Interests>) -> Arc<Self> {
         let Resources { mounts, clock, .. } = resources.clone();
@@ -61,8 +73,9 @@ impl Notifier {
         audience: &Audience,
         keys: Vec<Key>,
         operation: fn(Vec<Key>) -> PeerOperation,
-    ) {
-        let Some(peers) = self.router.peers(mount) else { return };
+    ) -> Delivery {
+        let mut delivery = Delivery::default();
+        let Some(peers) = self.router.peers(mount) else { return delivery };
         let time = self.append(peers, mount, &keys);
         let reachable = peers.reachable();
         let mut current: HashSet<_> = reachable.iter().copied().collect();
@@ -75,16 +88,23 @@ impl Notifier {
             let sent = self.send(node, mount, operation(keys.clone()));
             async move {
                 let noticed_at = self.clock.elapsed() + NOTICED_FREEZE;
-                let is_told = sent.await;
+                let response = sent.await;
                 // Probes that it has missed earlier may make a peer count as silent sooner.
-                if !is_told && peers.is_silent(node) {
+                if response.is_none() && peers.is_silent(node) {
                     self.clock.sleep(noticed_at.saturating_sub(self.clock.elapsed())).await;
                 }
-                is_told.then_some(node)
+                (node, response)
             }
         });
-        current.extend(join_all(sent).await.into_iter().flatten());
+        for (node, response) in join_all(sent).await {
+            delivery.is_incomplete |= response.is_none();
+            current.extend(response.is_some().then_some(node));
+            if let Some(PeerResponse::Moves(removals)) = response {
+                delivery.removals.extend(removals);
+            }
+        }
         self.log.lock().record_missed(&current, time);
+        delivery
     }
 
     /// Tells a peer again of the changes within the last `age`, which may have been withheld.
@@ -150,7 +170,10 @@ impl Notifier {
             for name in backlog.mounts() {
                 while let Some(keys) = backlog.first(&name, BATCH_SIZE) {
                     if let Ok(mount) = self.mounts.get(&name)
-                        && !self.send(node, &mount, PeerOperation::Changed(keys.clone())).await
+                        && self
+                            .send(node, &mount, PeerOperation::Changed(keys.clone()))
+                            .await
+                            .is_none()
                     {
                         break;
                     }
@@ -176,11 +199,14 @@ impl Notifier {
         now
     }
 
-    /// Returns whether the peer has acknowledged the operation.
-    async fn send(&self, node: WorkerId, mount: &Mount, operation: PeerOperation) -> bool {
+    /// Returns the response, if the peer has acknowledged the operation.
+    async fn send(
+        &self,
+        node: WorkerId,
+        mount: &Mount,
+        operation: PeerOperation,
+    ) -> Option<PeerResponse> {
         let response = self.router.tell(mount, node, operation).await;
-        response
-            .inspect_err(|error| tracing::debug!(%node, %error, "failed to notify a peer"))
-            .is_ok()
+        response.inspect_err(|error| tracing::debug!(%node, %error, "failed to notify a peer")).ok()
     }
 }

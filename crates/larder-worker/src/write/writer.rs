@@ -8,9 +8,12 @@ use larder_core::{
     Clock, Error, ErrorKind, Fence, FileStatus, Key, Path, RemovalCondition, Result, Timestamp,
 };
 use larder_meta::{MetaStore, PathState};
-use larder_protocol::wire::{
-    move_lock::{MoveGuard, MoveKind},
-    write::{Precondition, Removal, WriteRequest},
+use larder_protocol::{
+    member::WorkerId,
+    wire::{
+        move_lock::{MoveGuard, MoveKind},
+        write::{Precondition, Removal, WriteRequest},
+    },
 };
 use larder_ufs::{
     NewFile,
@@ -22,6 +25,7 @@ use super::{
     change::ChangePublisher,
     condition::{PreconditionChecker, store_precondition},
     copy_proof::CopySources,
+    exposed_removals::{Reach, RemovalBarrier},
     lock_table::ChangeKind,
     move_locks::MoveLocks,
     task::run_to_completion,
@@ -133,22 +137,23 @@ impl Writer {
         let this = Arc::clone(self);
         let may_have_moved = !removal.is_bulk && self.locks.is_renaming(&mount, &path.key);
         let is_checked_first = match &removal.only_if {
-            RemovalCondition::Unchanged(it) => {
-                !mount.storage.validates(it) && !MoveGuard::is_in_scope()
-            }
-            _ => false,
+            RemovalCondition::Unchanged(expected) => !mount.storage.validates(expected),
+            RemovalCondition::None | RemovalCondition::JustSeen(_) => false,
         };
+        let is_in_directory_rename = MoveGuard::is_in_scope();
         let keys = std::slice::from_ref(&path.key);
         let guard = self.locks.begin_change(&mount, keys, ChangeKind::Removal).await?;
         let fence = MoveGuard::removal_fence();
         run_to_completion(async move {
             let _guard = guard;
-            let mut _writes = None;
+            let mut barrier = None;
             if is_checked_first {
-                let peers = this.publisher.interested_peers(&mount, &path.key).await;
-                let lock =
-                    this.locks.new_lock(MoveKind::Removal, mount.record.store_uri(&path.key));
-                _writes = Some(this.locks.lock_on(&lock, peers).await?);
+                // The rename of a directory has sent the peers a barrier of its own.
+                let peers = match is_in_directory_rename {
+                    true => Vec::new(),
+                    false => this.publisher.interested_peers(&mount, &path.key).await,
+                };
+                barrier = Some(Box::pin(this.bar_writes(&mount, &path.key, peers)).await?);
             }
             // The removal of a file that lives on under another name must not succeed.
             if may_have_moved {
@@ -159,6 +164,9 @@ impl Writer {
             let urgency = urgency(removal.is_bulk);
             let remove = mount.storage.remove(&path.key, &removal.only_if, urgency);
             let removed = fenced(fence, remove.map(|it| mount.record_result(it)).boxed()).await;
+            if let Some(barrier) = &mut barrier {
+                barrier.end(&removed).await;
+            }
             if may_have_changed(&removed) {
                 let now = if removed.is_ok() {
                     NewFileState::Known(PathState::Absent, started)
@@ -170,6 +178,29 @@ impl Writer {
             removed
         })
         .await
+    }
+
+    /// Keeps the writes of `key` from being lost between the check and the removal that end its
+    /// move. They wait on this node and on `peers`, and the other nodes learn of the removal.
+    async fn bar_writes(
+        &self,
+        mount: &Mount,
+        key: &Key,
+        peers: Vec<WorkerId>,
+    ) -> Result<RemovalBarrier> {
+        let removals = &self.publisher.removals;
+        let lock = self.locks.new_lock(MoveKind::Removal, mount.record.store_uri(key));
+        let guard = self.locks.lock_on(&lock, peers.clone()).await?;
+        let mut barrier = RemovalBarrier::new(guard);
+        let reach = removals.reach(mount, key, &peers, &self.locks.granted_by(&lock));
+        if reach != Reach::All {
+            self.publisher.watch(mount, key).await;
+            removals.record(&mut barrier, lock);
+        }
+        if reach == Reach::Partial {
+            removals.flag(&mut barrier, mount, key).await?;
+        }
+        Ok(barrier)
     }
 
     /// Runs a change of the file `key` to its end, once no directory above it is being renamed.
@@ -207,12 +238,13 @@ impl Writer {
         result: Result<FileStatus>,
         started: Timestamp,
     ) -> Result<FileStatus> {
-        if may_have_changed(&result) {
-            let now = match &result {
-                Ok(status) => NewFileState::Known(PathState::Present(status.clone()), started),
-                Err(_) => NewFileState::Unknown,
-            };
-            self.publisher.publish_changes(mount, &[(path.key.clone(), now)]).await;
+        if let Ok(status) = &result {
+            let now = NewFileState::Known(PathState::Present(status.clone()), started);
+            let age = self.clock.steady().since(started.millis());
+            self.publisher.publish_write(mount, &path.key, now, age).await?;
+        } else if may_have_changed(&result) {
+            let file = (path.key.clone(), NewFileState::Unknown);
+            self.publisher.publish_changes(mount, &[file]).await;
         }
         result
     }
