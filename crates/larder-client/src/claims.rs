@@ -24,6 +24,10 @@ pub enum Change<'a> {
     Overwrite(&'a Path),
     /// An edit, or new metadata of a file or of a directory's marker.
     Update(&'a Path),
+    /// A write whose precondition Larder checks itself if the store does not. Excludes other such
+    /// writes, also on the other side of a partition. If the store decides, or the node has no
+    /// cluster, nothing is claimed and the guard has no fence.
+    Commit(ConditionalWrite<'a>),
     /// The removal of a file.
     Remove(&'a Path),
     /// The removal of an empty directory, whose name ends with a slash. Excludes all changes to its
@@ -45,6 +49,37 @@ pub enum Change<'a> {
         /// The new name, which ends with a slash.
         to: &'a Path,
     },
+}
+
+/// A client's write with a precondition.
+#[derive(Debug, Clone, Copy)]
+pub struct ConditionalWrite<'a> {
+    /// The file that is written.
+    pub path: &'a Path,
+    /// The request that commits it.
+    pub method: WriteMethod,
+    /// What the store must have.
+    pub condition: WriteCondition,
+}
+
+/// The request that commits a write. A store may enforce preconditions on only some of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteMethod {
+    /// An upload in one request.
+    Upload,
+    /// A copy by the store.
+    Copy,
+    /// The completion of an upload in parts.
+    Completion,
+}
+
+/// What a [`ConditionalWrite`] expects to find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteCondition {
+    /// No file.
+    Absent,
+    /// A certain version.
+    Version,
 }
 
 impl Change<'_> {

@@ -57,7 +57,7 @@ mod writer;
 pub use access::{Caller, FrontEndKind, Permissions, Principal};
 pub use auth::{Authorizer, DelegatedAuth, LookupGrant, Visibility};
 pub use buckets::BucketCallback;
-pub use claims::{Change, ClaimOrder, NameClaims};
+pub use claims::{Change, ClaimOrder, ConditionalWrite, NameClaims, WriteCondition, WriteMethod};
 pub use directory::{DirectoryEntry, DirectoryPage, LookupResult, Node};
 pub use discover::SnapshotDiscoverer;
 pub use filesystem::{Filesystem, FilesystemParts, LinkContent, LinkRequest};

@@ -206,6 +206,13 @@ impl FuseFrontEnd {
         if builder.settings.view.is_noexec && !mount.line.is_noexec {
             return Err(Error::unsupported("it was mounted without noexec"));
         }
+        let locks = &builder.settings.locks;
+        let has_local_locks = !negotiate::has_sharing(&record.init_reply);
+        if has_local_locks && locks.must_share(&builder.filesystem.mounts()) {
+            return Err(Error::unsupported(
+                "it was mounted without a cluster, so its locks would not exclude other nodes",
+            ));
+        }
         let is_drained = slot.counter() == DRAINED;
         if !is_drained && !offers_resend(&record.init) {
             return Err(Error::unsupported(
@@ -222,12 +229,13 @@ impl FuseFrontEnd {
         if !is_drained {
             server.channel.resend().map_err(session_error)?;
         }
-        if builder.settings.locks.is_connected() && !negotiate::has_sharing(&record.init_reply) {
-            let obstacle = "it was mounted without that ability; stop and start Larder";
-            builder
-                .settings
-                .locks
-                .set_obstacle(&mount.mountpoint.display().to_string(), Some(obstacle));
+        if has_local_locks && locks.is_connected() {
+            let place = mount.mountpoint.display().to_string();
+            let remedy = "stop and start Larder before you share a writable mount";
+            locks.warn(
+                &place,
+                format!("locks on {place} are not shared with other nodes; {remedy}"),
+            );
         }
         slot.set_counter(0);
         Self::serve(builder, mount, (server, session), recovery, (journal, slot))
@@ -240,7 +248,17 @@ impl FuseFrontEnd {
         recovery: Option<Recovery>,
         (journal, record): (&MountJournal, Slot),
     ) -> Result<Self> {
-        let session = session.run(&device).map_err(session_error)?;
+        let vfs = Arc::downgrade(&server.vfs);
+        let connection = Arc::downgrade(&device);
+        // After a handover the connection lives on, and the next process has the locks.
+        let on_end = move || {
+            if connection.upgrade().is_some_and(|it| !it.is_connected())
+                && let Some(vfs) = vfs.upgrade()
+            {
+                vfs.disconnect();
+            }
+        };
+        let session = session.run(&device, on_end).map_err(session_error)?;
         server.vfs.start(recovery);
         let passthrough = server.channel.passthrough_disabled_reason().unwrap_or("on");
         let event = if server.vfs.is_adopted() { "adopted the mount" } else { "mounted" };

@@ -77,8 +77,12 @@ impl IdleSession {
         Ok(Self { session, kernel, threads, prefault, init_reply })
     }
 
-    /// Starts to take requests from `device`.
-    pub(crate) fn run(self, device: &Device) -> io::Result<RunningSession> {
+    /// Starts to take requests from `device`, and calls `on_end` when no more will come.
+    pub(crate) fn run(
+        self,
+        device: &Device,
+        on_end: impl FnOnce() + Send + 'static,
+    ) -> io::Result<RunningSession> {
         let session = self.session;
         let descriptor = session.as_fd().as_raw_fd();
         let channel = session.notifier();
@@ -89,6 +93,7 @@ impl IdleSession {
             if let Some(error) = session.run().err().filter(|error| !is_drain(error)) {
                 tracing::warn!(%error, "FUSE session failed");
             }
+            on_end();
             drop(ending);
         })?;
         let threads = self

@@ -12,6 +12,7 @@ use crate::{
     protocol::{
         Answer, Envelope, LockHost, Member, Message, NodeMessage, PlainReply, Reply, decode, encode,
     },
+    retirement::Retirements,
 };
 
 /// The timeout of a message. That of a claim is longer, because its arbiter sends others.
@@ -29,12 +30,20 @@ pub(crate) struct Environment {
     /// When this process began, unless it is the node's first in the cluster.
     restarted: Option<Duration>,
     heeded: Mutex<HeededNotices>,
+    pub(crate) retirements: Retirements,
 }
 
 impl Environment {
     pub(crate) fn new(host: Arc<dyn LockHost>, clock: Clock, random: Random) -> Self {
         let restarted = (!host.roster().nodes.is_empty()).then(|| clock.since_boot());
-        Self { host, clock, random, restarted, heeded: Mutex::default() }
+        Self {
+            host,
+            clock,
+            random,
+            restarted,
+            heeded: Mutex::default(),
+            retirements: Retirements::default(),
+        }
     }
 
     /// Returns whether the holder of a lock in a previous process may still change a store.

@@ -6,6 +6,7 @@
 //! `arbiter`. It grants *claims*: the rights to lock a `span` of a file. A session keeps its claims
 //! until they are recalled, and decides between its own programs in a `table`. `notices`
 //! make the next holder see the work of earlier ones.
+//! `retirement` removes a register that is empty.
 //!
 //! Mounts that overlap can have several registers. Nodes agree on their `roots` by a `survey`.
 //!
@@ -26,6 +27,7 @@ mod protocol;
 mod queues;
 mod register;
 mod register_format;
+mod retirement;
 mod roots;
 mod service;
 mod session;

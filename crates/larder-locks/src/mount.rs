@@ -5,10 +5,19 @@
 //! the session's id as the counter. That of its domain has the inverted id as the key; Larder 0.4.0
 //! has no such record.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::future::join_all;
-use larder_core::{Clock, Error, ErrorKind, Result, background::spawn_service, path::SNAPSHOTS};
+use larder_core::{
+    Clock, Error, ErrorKind, MountName, Result, background::spawn_service, path::SNAPSHOTS,
+};
 use larder_staging::mount_journal::{MountJournal, Record};
 use parking_lot::Mutex;
 
@@ -17,6 +26,7 @@ use crate::{
     protocol::{ClaimRequest, Domain, LockHost, LockTarget, Member, MountId, Name},
     register::{Membership, Standing, is_immutable},
     register_format::PLACEHOLDER,
+    retirement::retire_before_exit,
     service::LockService,
     session::{DOMAIN_RECORD, DOUBT_MAX, Session, pause},
     survey::Survey,
@@ -41,9 +51,19 @@ pub struct MountLocks {
     clock: Clock,
     /// One that has ended stays until its programs have released their locks.
     sessions: Mutex<Vec<Arc<Session>>>,
-    unshared: Mutex<Vec<(Domain, Duration)>>,
+    obstacles: Mutex<Vec<Obstacle>>,
     /// Watch the registers for renames.
     observers: Mutex<Vec<Arc<Membership>>>,
+    /// Whether the kernel has ended the mount.
+    is_disconnected: AtomicBool,
+}
+
+/// Why a store can't hold a register, so that no node has a lock there.
+#[derive(Debug)]
+struct Obstacle {
+    domain: Domain,
+    cause: String,
+    expiry: Duration,
 }
 
 /// A lock, with the place where it is held.
@@ -60,8 +80,8 @@ pub struct HeldLock {
 impl MountLocks {
     /// Creates the locks of a mount that has none.
     pub fn new(service: Arc<LockService>, journal: MountJournal, clock: Clock) -> Self {
-        let (sessions, unshared, observers) = Default::default();
-        Self { service, journal, clock, sessions, unshared, observers }
+        let (sessions, obstacles, observers, is_disconnected) = Default::default();
+        Self { service, journal, clock, sessions, obstacles, observers, is_disconnected }
     }
 
     /// Restores the sessions of a previous process. `top_of` gives the top of a mount, where Larder
@@ -93,12 +113,19 @@ impl MountLocks {
         Ok(())
     }
 
-    /// Returns the session for a new lock on `target`. Without one, or if its store can't hold a
-    /// register, the lock is not shared. A lock counts only if [`Self::is_session_of`] still holds
-    /// after it was set.
+    /// Returns whether the user has chosen that locks on `mount` exclude only this node's programs.
+    pub fn are_local_on(&self, mount: &MountName) -> bool {
+        self.service.has_local_locks(mount)
+    }
+
+    /// Returns the session for a new lock on `target`. Without one, the lock is not shared. A lock
+    /// counts only if [`Self::is_session_of`] still holds after it was set.
     ///
-    /// Fails if no answer comes for 50 seconds.
+    /// Fails if the store can't hold a register, or no answer comes for 50 seconds.
     pub async fn session(&self, target: Option<LockTarget>) -> Result<Arc<Session>> {
+        if self.is_disconnected.load(Ordering::SeqCst) {
+            return Err(Error::stale("the file system has been unmounted"));
+        }
         match target.zip(self.service.survey()) {
             Some((target, survey)) => {
                 self.retry(|| self.find_permitted_session(&survey, &target)).await
@@ -206,9 +233,7 @@ impl MountLocks {
         let host = &*survey.environment.host;
         self.confirm_domain(survey, &domain, target).await?;
         if !self.sessions.lock().iter().any(|it| is_running(it, Some(&domain))) {
-            if !self.can_share(&domain, host).await? {
-                return Ok(self.running_or_new(LOCAL, None));
-            }
+            self.check_store(&domain, host).await?;
             self.service.roots.lock().learn(&domain.root).begin_use(host.node());
             self.confirm_domain(survey, &domain, target).await?;
         }
@@ -218,25 +243,25 @@ impl MountLocks {
         let session = self.running_or_new(id, Some(domain));
         if let Some(membership) = &session.membership {
             if let Err(error) = membership.join(target).await {
-                let is_local = self.is_local_after(membership, &error).await;
-                return if is_local { Ok(self.running_or_new(LOCAL, None)) } else { Err(error) };
+                self.is_unusable_after(membership, &error).await;
+                return Err(error);
             }
-            self.service.set_obstacle(&place_of(&membership.domain), None);
+            self.service.end_warning(&place_of(&membership.domain));
         }
         Ok(session)
     }
 
-    /// Takes in a failure to use a register. Returns whether its locks are local on every node:
+    /// Takes in a failure to use a register. Returns whether no node can have a lock in it:
     /// nobody can join it any more, and nobody who has joined it is left.
-    async fn is_local_after(&self, membership: &Membership, error: &Error) -> bool {
+    async fn is_unusable_after(&self, membership: &Membership, error: &Error) -> bool {
         let nodes = membership.members().into_iter().map(|it| it.node);
         let others = nodes.filter(|it| *it != membership.own.node);
         self.service.roots.lock().learn(&membership.domain.root).facts.users.extend(others);
-        let is_local = is_immutable(error) && !membership.has_live_session().await;
-        if is_local {
+        let is_unusable = is_immutable(error) && !membership.has_live_session().await;
+        if is_unusable {
             self.record_obstacle(&membership.domain, IMMUTABLE);
         }
-        is_local
+        is_unusable
     }
 
     /// Fails with a transient error unless all locks on `target` are in the register of `domain`.
@@ -289,7 +314,9 @@ impl MountLocks {
                 return Ok(true);
             }
             targets.iter().try_for_each(|it| self.check_domain(&domain, it))?;
-            if !self.is_unshared(&domain) && self.test_register(survey, domain, &targets).await? {
+            if self.known_obstacle(&domain).is_none()
+                && self.test_register(survey, domain, &targets).await?
+            {
                 return Ok(true);
             }
         }
@@ -324,7 +351,7 @@ impl MountLocks {
         };
         match test.await {
             Err(error) if error.kind() == ErrorKind::Denied => {
-                if self.is_local_after(&observer, &error).await {
+                if self.is_unusable_after(&observer, &error).await {
                     return Ok(false);
                 }
                 survey.is_locked_by_users(root, names, own).await
@@ -359,40 +386,52 @@ impl MountLocks {
         Ok(false)
     }
 
+    /// Refuses further locks, because the kernel has ended the mount and would never release them.
+    pub fn disconnect(&self) {
+        self.is_disconnected.store(true, Ordering::SeqCst);
+    }
+
     /// Ends all sessions. Those without locks leave their register, so that no other node has to
     /// wait for their eviction.
     pub async fn close(&self) {
         let sessions = self.sessions.lock().clone();
         let leave = async |session: Arc<Session>| {
-            session.membership.as_ref().filter(|it| !it.has_ended())?.end();
-            session.membership.as_ref().filter(|_| !session.has_locks())?.sync(&[]).await.ok()
+            let membership = session.membership.as_ref()?;
+            membership.end();
+            if !session.has_locks() {
+                membership.sync(&[]).await.ok()?;
+            }
+            retire_before_exit(&membership.environment, &membership.domain).await.ok()
         };
         join_all(sessions.into_iter().map(leave)).await;
     }
 
-    async fn can_share(&self, domain: &Domain, host: &dyn LockHost) -> Result<bool> {
-        if self.is_unshared(domain) {
-            return Ok(false);
+    /// Fails with `Unsupported` if the store of `domain` can't hold a register.
+    async fn check_store(&self, domain: &Domain, host: &dyn LockHost) -> Result<()> {
+        if self.known_obstacle(domain).is_none() {
+            match host.obstacle(domain).await {
+                Err(error) if is_immutable(&error) => self.record_obstacle(domain, IMMUTABLE),
+                tested => tested?.iter().for_each(|cause| self.record_obstacle(domain, cause)),
+            }
         }
-        let obstacle = match host.obstacle(domain).await {
-            Err(error) if is_immutable(&error) => Some(IMMUTABLE.to_owned()),
-            tested => tested?,
-        };
-        if let Some(obstacle) = &obstacle {
-            self.record_obstacle(domain, obstacle);
-        }
-        Ok(obstacle.is_none())
+        let obstacle = self.known_obstacle(domain);
+        obstacle.map_or(Ok(()), |cause| Err(Error::unsupported(refusal(domain, &cause))))
     }
 
-    fn is_unshared(&self, domain: &Domain) -> bool {
-        let mut unshared = self.unshared.lock();
-        unshared.retain(|(_, expiry)| self.clock.elapsed() < *expiry);
-        unshared.iter().any(|(it, _)| it == domain)
+    fn known_obstacle(&self, domain: &Domain) -> Option<String> {
+        let mut obstacles = self.obstacles.lock();
+        obstacles.retain(|it| self.clock.elapsed() < it.expiry);
+        obstacles.iter().find(|it| it.domain == *domain).map(|it| it.cause.clone())
     }
 
-    fn record_obstacle(&self, domain: &Domain, obstacle: &str) {
-        self.service.set_obstacle(&place_of(domain), Some(obstacle));
-        self.unshared.lock().push((domain.clone(), self.clock.elapsed() + OBSTACLE_TTL));
+    fn record_obstacle(&self, domain: &Domain, cause: &str) {
+        self.service.warn(&place_of(domain), refusal(domain, cause));
+        let expiry = self.clock.elapsed() + OBSTACLE_TTL;
+        self.obstacles.lock().push(Obstacle {
+            domain: domain.clone(),
+            cause: cause.into(),
+            expiry,
+        });
     }
 
     fn create(&self, id: u64, domain: Option<Domain>, standing: Standing) -> Arc<Session> {
@@ -413,6 +452,14 @@ impl MountLocks {
 /// Names the files of a register in a warning.
 fn place_of(domain: &Domain) -> String {
     format!("mount {}", domain.mount.name)
+}
+
+fn refusal(domain: &Domain, cause: &str) -> String {
+    let mount = &domain.mount.name;
+    format!(
+        "locks on mount {mount} fail: {cause}; if they need not exclude other nodes, add \
+         \"{mount}\" to `fuse.local_locks`"
+    )
 }
 
 fn is_running(session: &Session, domain: Option<&Domain>) -> bool {

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use larder_async_trait::async_trait;
-use larder_client::{MountRecord, Presence};
+use larder_client::{ConditionalWrite, MountRecord, Presence};
 use larder_core::{Error, MountName, Path, Result, Version};
 use larder_staging::journal_field;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -56,6 +56,14 @@ pub trait LockHost: Debug + Send + Sync {
         content: Bytes,
         expected: Option<Version>,
     ) -> Result<bool>;
+
+    /// Removes an object from the store, if it exists.
+    async fn remove(&self, domain: &Domain, object: StoredObject) -> Result<()>;
+
+    /// Returns whether the store itself lets only one of two such writes succeed.
+    async fn enforces(&self, _write: ConditionalWrite<'_>) -> bool {
+        true
+    }
 
     /// Passes a message to [`crate::LockService::serve`] on `node`, which may be this one.
     async fn call(&self, node: u64, message: Bytes) -> Result<Bytes>;
@@ -209,6 +217,8 @@ pub(crate) enum NodeMessage {
     Locked { root: String, own_session: u64 },
     /// The reply has the locks and claims that the node holds or waits for.
     List,
+    /// Has the node heed the notices of a register before its removal. The reply is `true`.
+    Heed(Vec<Notice>),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -27,14 +27,15 @@ use crate::{
         StoredObject, decode, encode,
     },
     register_format::{PLACEHOLDER, Register, Registration},
+    retirement::retire_soon,
     span::Span,
 };
 
-const LEASE: Duration = Duration::from_secs(10);
+pub(crate) const LEASE: Duration = Duration::from_secs(10);
 /// How long a mark stands before the eviction. The last second allows for the drift of clocks.
 const EVICTION_DELAY: Duration =
     Duration::from_secs(LEASE.as_secs() + fence::REQUEST_DEADLINE.as_secs() + 1);
-const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the register is read while a suspect is awaited.
 const SUSPECT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an observer relies on the footprints. A session that widens its own waits that long.
@@ -335,7 +336,7 @@ impl Membership {
             let found = match found {
                 Some(register) => register,
                 // A rename creates no register where it has seen no session.
-                None if self.has_ended() && self.members().is_empty() => Register::default(),
+                None if self.has_ended() && !self.has_just_seen_sessions() => Register::default(),
                 None => Register::absent(),
             };
             self.observe(found, requested).await;
@@ -350,12 +351,22 @@ impl Membership {
                 self.end();
             }
             if written? {
+                if next.sessions.is_empty() {
+                    retire_soon(&self.environment, &self.domain);
+                }
                 self.observe(next, requested).await;
                 return Ok(());
             }
             clock.sleep(Duration::from_millis(random.below(CONFLICT_PAUSE_MS * conflicts))).await;
         }
         Err(Error::unavailable("too many nodes are changing the register of locks"))
+    }
+
+    /// Returns whether the last view of the register is recent, and may have had holders of locks.
+    /// A marked placeholder on its own is what a retirement writes before the removal.
+    fn has_just_seen_sessions(&self) -> bool {
+        let may_hold = |it: &Registration| it.member != PLACEHOLDER || it.suspicion.is_none();
+        self.view_age() < LEASE && self.view.lock().register.sessions.iter().any(may_hold)
     }
 
     /// Returns the lease if the session has yet to enter a new register. Only the lease shows that
@@ -453,7 +464,10 @@ pub(crate) async fn is_in_use(environment: &Environment, domain: &Domain) -> Res
     Ok(read(environment, domain).await?.is_some_and(|(register, _)| !register.sessions.is_empty()))
 }
 
-async fn read(environment: &Environment, domain: &Domain) -> Result<Option<(Register, Version)>> {
+pub(crate) async fn read(
+    environment: &Environment,
+    domain: &Domain,
+) -> Result<Option<(Register, Version)>> {
     let read = fence::exempt(environment.host.read(domain, StoredObject::Register));
     let Some((content, version)) = environment.clock.within(STORE_TIMEOUT, read).await? else {
         return Ok(None);

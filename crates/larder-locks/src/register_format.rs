@@ -38,6 +38,13 @@ impl Register {
         Self { sessions: vec![placeholder], ..Self::default() }
     }
 
+    /// Returns a register that is about to be removed, and grants nothing meanwhile.
+    pub(crate) fn retired(nonce: u64) -> Self {
+        let mut register = Self { nonce, ..Self::absent() };
+        register.sessions[0].suspicion = Some(nonce);
+        register
+    }
+
     pub(crate) fn lists(&self, member: Member) -> bool {
         self.sessions.iter().any(|it| it.member == member)
     }

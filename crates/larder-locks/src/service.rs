@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The sessions of a node, and the reasons why some of its locks are not shared.
+//! The sessions of a node, and the reasons why some of its locks fail.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use larder_client::{
     lock_report::{ClusterLocks, LockReport},
     move_lock::MoveGuard,
 };
-use larder_core::{Clock, Random, Result, TaskKind};
+use larder_core::{Clock, MountName, Random, Result, TaskKind};
 use parking_lot::Mutex;
 
 use crate::{
@@ -45,6 +45,8 @@ pub struct LockService {
     pub(crate) roots: Mutex<Roots>,
     sessions: Mutex<BTreeMap<u64, Weak<Session>>>,
     warnings: Mutex<BTreeMap<String, String>>,
+    /// The names of the mounts whose locks the user has made local.
+    local_mounts: OnceLock<Vec<String>>,
     names: NameService,
     drafts: OnceLock<Arc<DraftExchange>>,
     queues: OnceLock<Arc<QueueExchange>>,
@@ -60,6 +62,22 @@ impl LockService {
         let queues = || Arc::new(QueueExchange::new(Arc::clone(&members), Arc::clone(&claims)));
         self.queues.get_or_init(queues);
         self.drafts.get_or_init(|| Arc::new(DraftExchange::new(members, claims)));
+    }
+
+    /// Makes the locks on these mounts exclude only this node's programs. Only the first call has
+    /// an effect.
+    pub fn set_local_mounts(&self, names: Vec<String>) {
+        self.local_mounts.get_or_init(|| names);
+    }
+
+    /// Returns whether a lock on one of `mounts` must exclude other nodes.
+    pub fn must_share(&self, mounts: &[MountRecord]) -> bool {
+        let is_shared = |it: &MountRecord| it.is_shared && !self.has_local_locks(&it.name);
+        self.is_connected() && mounts.iter().any(|it| it.is_writable && is_shared(it))
+    }
+
+    pub(crate) fn has_local_locks(&self, mount: &MountName) -> bool {
+        self.local_mounts.get().is_some_and(|all| all.iter().any(|it| it == mount.as_str()))
     }
 
     /// Returns the way to the unsaved files of other nodes, if the node is part of a cluster.
@@ -144,6 +162,10 @@ impl LockService {
                     encode(&survey.locked_at(&root, own_session))
                 }
                 NodeMessage::List => encode(&self.list_own()),
+                NodeMessage::Heed(notices) => {
+                    survey.environment.heed(notices).await;
+                    encode(&true)
+                }
             };
         }
         if let Ok(Envelope::ToSession { session, message }) = decode("a message", &message) {
@@ -167,15 +189,12 @@ impl LockService {
         self.warnings.lock().values().cloned().chain(self.names.warnings()).collect()
     }
 
-    /// Records why the locks of `place` are not shared, or that they are.
-    pub fn set_obstacle(&self, place: &str, obstacle: Option<&str>) {
-        let Some(obstacle) = obstacle else { return drop(self.warnings.lock().remove(place)) };
-        let warning = format!("locks on {place} are not shared with other nodes: {obstacle}");
-        self.warn(place, warning);
+    pub(crate) fn end_warning(&self, place: &str) {
+        self.warnings.lock().remove(place);
     }
 
-    /// Reports a problem until [`Self::set_obstacle`] is called for `place`.
-    pub(crate) fn warn(&self, place: &str, warning: String) {
+    /// Reports a problem with the locks of `place`, until a lock is shared there.
+    pub fn warn(&self, place: &str, warning: String) {
         if self.warnings.lock().insert(place.to_owned(), warning.clone()).is_none() {
             tracing::warn!("{warning}");
         }
@@ -208,6 +227,10 @@ impl LockService {
             membership.answer_roll_call(mark).await.is_ok()
                 && !(session.has_ended() && session.has_locks())
         };
+        // The removal of the register must not follow a grant under it.
+        if self.environment.get().is_some_and(|it| it.retirements.is_removing()) {
+            return false;
+        }
         let sessions = self.sessions(|it| it == root);
         let answers =
             join_all(sessions.into_iter().map(|it| TaskKind::Request.spawn(answer(it)))).await;

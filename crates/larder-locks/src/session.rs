@@ -31,8 +31,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// The age at which a lease is renewed: in the background, and before a change begins under it.
 const RENEWAL_AGE: Duration = Duration::from_secs(3);
 const USABLE_AGE_MAX: Duration = Duration::from_secs(5);
-/// A session without locks ends after this long without use.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+/// A session without locks ends after this long without use. The last one takes its register
+/// along.
+const IDLE_MAX: Duration = Duration::from_secs(10);
 /// How long a request goes on without an answer. An eviction takes half of this time.
 pub(crate) const DOUBT_MAX: Duration = Duration::from_secs(50);
 /// The pause between two attempts is an eighth of the time waited, within these bounds.

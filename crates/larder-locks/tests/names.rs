@@ -245,6 +245,16 @@ impl LockHost for Host {
         .await
     }
 
+    async fn remove(&self, _: &Domain, _: StoredObject) -> Result<()> {
+        larder_core::fence::check()?;
+        let world = Arc::clone(&self.world);
+        self.send(STORE, async move {
+            world.state.lock().witness = None;
+            Ok(())
+        })
+        .await
+    }
+
     async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {
         let world = Arc::clone(&self.world);
         self.send(node as usize, async move {

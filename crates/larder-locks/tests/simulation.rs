@@ -234,6 +234,18 @@ impl LockHost for Host {
         .await
     }
 
+    async fn remove(&self, domain: &Domain, _: StoredObject) -> Result<()> {
+        self.check_access(domain, |_| false)?;
+        larder_core::fence::check()?;
+        let world = Arc::clone(&self.0);
+        let root = domain.root.clone();
+        self.send(NODES, async move {
+            world.state.lock().registers.remove(&root);
+            Ok(())
+        })
+        .await
+    }
+
     async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {
         let world = Arc::clone(&self.0);
         self.send(node as usize, async move {
@@ -458,7 +470,7 @@ fn a_lock_never_has_two_holders() {
 }
 
 #[test]
-fn an_idle_session_leaves_the_register_although_its_first_attempt_fails() {
+fn an_idle_session_removes_its_register_although_its_first_attempt_fails() {
     let runtime = Builder::new_current_thread().build().unwrap();
     let clock = Clock::manual(UnixMillis(0));
     let world = Arc::new(World {
@@ -471,9 +483,9 @@ fn an_idle_session_leaves_the_register_although_its_first_attempt_fails() {
     let service = Arc::new(LockService::default());
     service.connect(Arc::new(Host(Arc::clone(&world), 0)), clock.clone(), Random::seeded(2));
     world.state.lock().endpoints.fill(Some((runtime.handle().clone(), Arc::clone(&service))));
-    // A session ends after an idle minute, and the store is out of reach around that time.
-    world.state.lock().calm_until = Duration::from_secs(50);
-    world.state.lock().cuts[0][NODES] = Duration::from_secs(80);
+    // A session ends after ten idle seconds, and the store is out of reach around that time.
+    world.state.lock().calm_until = Duration::from_secs(8);
+    world.state.lock().cuts[0][NODES] = Duration::from_secs(30);
     let locks = MountLocks::new(service, MountJournal::default(), clock.clone());
     let target = world.target(0, 2);
     runtime.spawn(async move { locks.session(Some(target)).await });
@@ -482,10 +494,10 @@ fn an_idle_session_leaves_the_register_although_its_first_attempt_fails() {
             clock.advance(STEP);
             runtime.block_on(tokio::task::yield_now());
         }
-        let (content, _) = world.state.lock().registers[ROOTS[0]].clone();
+        let (content, _) = world.state.lock().registers.get(ROOTS[0])?.clone();
         let register: serde_json::Value = serde_json::from_slice(&content).unwrap();
-        register["sessions"].as_array().unwrap().iter().filter(|it| it["session"] != 0).count()
+        Some(register["sessions"].as_array()?.iter().filter(|it| it["session"] != 0).count())
     };
-    assert_eq!(sessions_at(75), 1);
-    assert_eq!(sessions_at(120), 0);
+    assert_eq!(sessions_at(25), Some(1));
+    assert_eq!(sessions_at(120), None);
 }

@@ -4,7 +4,10 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{
+    FutureExt,
+    future::{join, join_all},
+};
 use larder_core::{Error, Result, TaskKind, unblock};
 use larder_locks::{Blocking, HeldLock, Lock, Span};
 use larder_staging::{OpenMode, Succession};
@@ -23,6 +26,9 @@ use crate::{
 
 /// How long an unmount waits for the store.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a mount that has ended waits for the saves under its locks. Its sessions then end, and
+/// the other nodes evict them.
+const RELEASE_WAIT_MAX: Duration = Duration::from_secs(20);
 
 impl Vfs {
     /// Sets a lock, or returns one that prevents it. May be cancelled.
@@ -137,6 +143,49 @@ impl Vfs {
         let _entered = self.context.runtime.enter();
         if release.as_mut().now_or_never().is_none() {
             TaskKind::Release.spawn_on(&self.context.runtime, release);
+        }
+    }
+
+    /// Gives up the locks and claims of the programs on a mount whose connection has ended, as
+    /// after `umount -f`. The kernel sends no release for the files that they had open.
+    pub fn disconnect(self: &Arc<Self>) {
+        if !self.coordinator.manages_file_locks() {
+            return;
+        }
+        self.locks.held.disconnect();
+        let vfs = Arc::clone(self);
+        TaskKind::Release.spawn_on(&self.context.runtime, async move {
+            let locks = async {
+                vfs.context.clock().timeout(RELEASE_WAIT_MAX, vfs.release_all_locks()).await;
+                vfs.locks.held.close().await;
+            };
+            join(vfs.release_all_drafts(), locks).await;
+        });
+    }
+
+    async fn release_all_drafts(self: &Arc<Self>) {
+        let releases = self.handles.drafts.find(|_| true).into_iter().map(async |handle| {
+            // A close that is in progress may still save the file.
+            let saving = handle.draft.operation_lock.lock().await;
+            // The program gets an error at its next call, so the file is not finished.
+            if *handle.is_dirty.lock() && handle.deferred_close.lock().is_none() {
+                handle.draft.forfeit("the file system was unmounted while it was being written");
+                self.versions.forget_if_abandoned(&handle.draft);
+            }
+            drop(saving);
+            self.saves.release_draft(handle.number);
+        });
+        join_all(releases).await;
+    }
+
+    async fn release_all_locks(self: &Arc<Self>) {
+        // What a lock guards must not reach the store after the next holder has it.
+        let has_writers = || !self.handles.drafts.find(|it| it.draft.has_own_data()).is_empty();
+        while self.locks.has_fenced_calls() || has_writers() {
+            self.context.clock().sleep(KILLED_POLL).await;
+        }
+        for HeldLock { session, name, .. } in self.locks.held.find_all(|_| true) {
+            session.update(name, Vec::clear);
         }
     }
 

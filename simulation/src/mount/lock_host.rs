@@ -77,6 +77,11 @@ impl LockHost for Link {
         Ok(is_expected)
     }
 
+    async fn remove(&self, _domain: &Domain, object: StoredObject) -> Result<()> {
+        self.connection.store.lock().lock_objects.remove(&object);
+        Ok(())
+    }
+
     async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {
         self.send(WorkerId(node), async |endpoint| Ok(endpoint.locks.serve(message).await)).await
     }

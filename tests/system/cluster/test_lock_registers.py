@@ -141,7 +141,7 @@ def test_a_node_that_may_write_only_one_directory_shares_its_locks(relay, cluste
     assert sorted(os.listdir(admin / "team")) == ["job", "other"]
 
 
-def test_under_a_retention_policy_locks_are_local_on_every_node(make_cluster):
+def test_under_a_retention_policy_locks_fail_on_every_node(make_cluster):
     def retaining(request):
         google.refusals = dict.fromkeys(list(google.objects), (403, "retentionPolicyNotMet", "It is retained."))
         return google(request)
@@ -153,6 +153,6 @@ def test_under_a_retention_policy_locks_are_local_on_every_node(make_cluster):
         nodes = [cluster.add({}) for _ in range(2)]
         cluster.agree()
         for node in nodes:
-            with locked(node.fuse / "lake/job"):
-                assert not is_free(node.fuse / "lake/job")
-            node.wait_for_log("not shared with other nodes: a retention policy")
+            with fails_with(errno.ENOLCK):
+                is_free(node.fuse / "lake/job")
+            node.wait_for_log("locks on mount lake fail: a retention policy")

@@ -28,6 +28,8 @@ const LOSS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a lookup waits to learn who is creating a file.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node that has used a witness checks whether it is still needed.
+const DISMISSAL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Holder {
@@ -36,6 +38,7 @@ pub(crate) struct Holder {
     pub(super) witness: Witness,
     session_turn: tokio::sync::Mutex<()>,
     lease_turn: tokio::sync::Mutex<()>,
+    dismissal_turn: tokio::sync::Mutex<()>,
 }
 
 /// Keeps the other nodes out of a delegated directory, even after a recall, until it is dropped.
@@ -63,6 +66,7 @@ impl Holder {
             members,
             session_turn: tokio::sync::Mutex::default(),
             lease_turn: tokio::sync::Mutex::default(),
+            dismissal_turn: tokio::sync::Mutex::default(),
         }
     }
 
@@ -181,7 +185,7 @@ impl Holder {
         let renewal = Renewal { needs_lease: true, ..self.table.lock().renewal(session) };
         let mandate = self.call_in(session, &NameMessage::RenewSession(renewal)).await?;
         match mandate {
-            Mandate::Unanimous => self.witness.forget(domain),
+            Mandate::Unanimous => self.witness.dismiss(domain),
             Mandate::Undecided => return Err(Error::unavailable("a node does not respond")),
             Mandate::Majority | Mandate::Minority => {
                 self.witness.confirm(domain, session.arbiter, mandate).await?;
@@ -200,6 +204,9 @@ impl Holder {
         }
         let lease = table.grant_lease(domain, requested, &environment.clock);
         lease.is_in_doubt = is_in_doubt;
+        if mandate != Mandate::Minority || self.witness.can_decide(domain) {
+            lease.renew_exclusive(requested, &environment.clock);
+        }
         Ok(lease.clone())
     }
 
@@ -225,7 +232,20 @@ impl Holder {
                 tracing::debug!(%error, "cannot renew the claims on names");
             }
             if is_last {
-                return;
+                return self.dismiss_witnesses().await;
+            }
+        }
+    }
+
+    /// Waits until all members are back, and asks for the vote that ends each witness in use.
+    async fn dismiss_witnesses(&self) {
+        let Ok(_only_task) = self.dismissal_turn.try_lock() else { return };
+        while !self.witness.domains_in_use().is_empty() {
+            self.members.sleep(DISMISSAL_INTERVAL).await;
+            if self.members.view().lost == 0
+                && let Err(error) = self.renew(&self.witness.domains_in_use()).await
+            {
+                tracing::debug!(%error, "the members have not agreed on an arbiter yet");
             }
         }
     }

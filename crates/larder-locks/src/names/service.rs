@@ -10,10 +10,11 @@ use std::{
 
 use bytes::Bytes;
 use larder_client::{
-    Change, ClaimOrder, MountRecord, lock_report::LockReport, move_lock::MoveGuard,
+    Change, ClaimOrder, ConditionalWrite, MountRecord, lock_report::LockReport,
+    move_lock::MoveGuard,
 };
 use larder_core::{
-    Clock, Error, Path, Result,
+    Clock, Error, Fence, Path, Result,
     request::{Wait, waiting},
 };
 use parking_lot::Mutex;
@@ -28,7 +29,7 @@ use super::{
     table::{Lease, NameTable},
 };
 use crate::{
-    protocol::{Domain, decode, encode},
+    protocol::{Domain, LockHost, decode, encode},
     session::{DOUBT_MAX, pause},
 };
 
@@ -55,6 +56,7 @@ pub(crate) struct NameService {
 struct ClusterRoles {
     holder: Arc<Holder>,
     arbiter: NameArbiter,
+    host: Arc<dyn LockHost>,
 }
 
 /// What a [`Change`] needs.
@@ -93,6 +95,7 @@ impl NameService {
         let roles = self.roles.get_or_init(|| ClusterRoles {
             holder: Arc::new(Holder::new(Arc::clone(&self.table), Arc::clone(members))),
             arbiter: NameArbiter::new(Arc::clone(members)),
+            host: Arc::clone(&members.environment.host),
         });
         Arc::clone(&roles.holder)
     }
@@ -105,6 +108,11 @@ impl NameService {
         mounts: &[MountRecord],
         clock: &Clock,
     ) -> Result<MoveGuard> {
+        if let Change::Commit(write) = change
+            && !self.must_decide(write, mounts).await
+        {
+            return Ok(MoveGuard::new(()));
+        }
         let needs = Needs { order, ..Needs::of(change) };
         let id = self.table.lock().begin(needs.action, needs.claims(mounts)?, order);
         let call = CallGuard { id, table: Arc::clone(&self.table), ended: Arc::clone(&self.ended) };
@@ -116,16 +124,27 @@ impl NameService {
             return Ok(guard);
         };
         let acquire = Box::pin(acquire(&roles.holder, id, &needs, &domain, clock));
-        if let Some(Lease { fence, is_in_doubt }) = waiting(Wait::Peer, acquire).await? {
-            guard.fence = Some(fence);
-            guard.is_in_doubt = is_in_doubt;
+        if let Some(lease) = waiting(Wait::Peer, acquire).await? {
+            guard.is_in_doubt = lease.is_in_doubt;
+            guard.fence = Some(match change {
+                Change::Commit(write) => exclusive_fence(lease, write.path)?,
+                _ => lease.fence,
+            });
         }
         Ok(guard)
     }
 
+    /// Returns whether only a claim can keep `write` apart from one through another node.
+    async fn must_decide(&self, write: ConditionalWrite<'_>, mounts: &[MountRecord]) -> bool {
+        match self.roles.get().zip(Domain::outermost(mounts, write.path)) {
+            Some((roles, _)) => !roles.host.enforces(write).await,
+            None => false,
+        }
+    }
+
     /// Answers a message, unless it concerns something else.
     pub(crate) async fn serve(&self, message: &[u8]) -> Option<Bytes> {
-        let ClusterRoles { holder, arbiter } = self.roles.get()?;
+        let ClusterRoles { holder, arbiter, .. } = self.roles.get()?;
         Some(match decode("a message", message).ok()? {
             NameMessage::BeginSession { node, held } => {
                 encode(&arbiter.begin_session(node, held).await)
@@ -174,6 +193,16 @@ impl NameService {
             clock.timeout(LIMIT_CHECK_INTERVAL, waiting(Wait::Store, ended)).await;
         }
     }
+}
+
+/// Returns the fence under which no other side of a partition commits a write.
+fn exclusive_fence(lease: Lease, path: &Path) -> Result<Fence> {
+    lease.exclusive.filter(Fence::is_valid).ok_or_else(|| {
+        Error::unavailable(format!(
+            "cannot check the precondition of {path}: its store ignores it, and this node reaches \
+             no majority of its cluster; start the nodes that are away, or run `larder forget`"
+        ))
+    })
 }
 
 /// Repeats the request of a call until it is granted, and returns its lease if it needs one.
@@ -230,6 +259,9 @@ impl<'a> Needs<'a> {
             Change::CreateDirectory(name) => one("mkdir", ClaimKind::NewDirectory, name),
             Change::Overwrite(file) => one("overwrite", ClaimKind::Overwrite, file),
             Change::Update(file) => one("update", ClaimKind::Update, file),
+            Change::Commit(write) => {
+                Self { needs_lease: true, ..one("commit", ClaimKind::Update, write.path) }
+            }
             Change::Remove(file) => {
                 Self { needs_lease: true, ..one("remove", ClaimKind::Update, file) }
             }

@@ -89,6 +89,8 @@ pub(super) struct Lease {
     pub(super) fence: Fence,
     /// Whether a member may be changing files without this arbiter's knowledge.
     pub(super) is_in_doubt: bool,
+    /// Like `fence`, but a minority without a witness has none.
+    pub(super) exclusive: Option<Fence>,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,16 @@ struct StoreLease {
     lease: Lease,
     requested: Duration,
     used: Duration,
+}
+
+impl Lease {
+    /// Extends or replaces the exclusive fence, after a renewal that was sent at `requested`.
+    pub(super) fn renew_exclusive(&mut self, requested: Duration, clock: &Clock) {
+        self.exclusive.iter().for_each(|it| it.extend(requested + LEASE));
+        if !self.exclusive.as_ref().is_some_and(Fence::is_valid) {
+            self.exclusive = Some(Fence::new(clock.clone(), requested + LEASE));
+        }
+    }
 }
 
 impl Call {
@@ -325,6 +337,7 @@ impl NameTable {
         self.delegations.clear();
         for StoreLease { lease, .. } in self.leases.drain(..) {
             lease.fence.revoke();
+            lease.exclusive.iter().for_each(Fence::revoke);
             self.effect_end = now + DELIVERY;
         }
     }
@@ -374,7 +387,11 @@ impl NameTable {
         requested: Duration,
         clock: &Clock,
     ) -> &mut Lease {
-        let new = Lease { fence: Fence::new(clock.clone(), requested + LEASE), is_in_doubt: false };
+        let new = Lease {
+            fence: Fence::new(clock.clone(), requested + LEASE),
+            is_in_doubt: false,
+            exclusive: None,
+        };
         let at = self.leases.iter().position(|it| it.domain == *domain).unwrap_or_else(|| {
             let lease = new.clone();
             self.leases.push(StoreLease {

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use larder_core::{Error, ErrorKind, Result, TaskKind, UnixMillis, fence};
+use larder_core::{Error, ErrorKind, Fence, Result, TaskKind, UnixMillis, fence};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,10 @@ const TURN: Duration = Duration::from_secs(4);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(8);
 /// How long a store that can't hold a witness is not asked again.
 const OBSTACLE_TTL: Duration = Duration::from_secs(30);
+
+/// How long after a unanimous vote the witness may be removed. The request has then arrived long
+/// before the members are free to rely on a witness again.
+const REMOVAL_WINDOW: Duration = Duration::from_secs(1);
 
 /// How long writes may fail before the store counts as such. A full store must allow removals.
 const FAILURE_PATIENCE: Duration = Duration::from_secs(10);
@@ -55,6 +59,8 @@ pub(super) struct Witness {
 
 #[derive(Debug, Default)]
 struct StoreState {
+    /// Where the witness is, once this node has seen it.
+    domain: Option<Domain>,
     /// The nonce of the last content, and when this node first saw it.
     nonce: Option<u64>,
     first_seen: Duration,
@@ -116,9 +122,30 @@ impl Witness {
         self.with_state(domain, |state| state.conclude(domain, consulted, now))
     }
 
-    /// Records that a store needs no witness any more.
-    pub(super) fn forget(&self, domain: &Domain) {
-        self.stores.lock().remove(&domain.root);
+    /// Records that a store needs no witness any more, and removes the one that this node has seen.
+    /// Tools that scan a whole directory at the store would take it for a file of the dataset.
+    pub(super) fn dismiss(&self, domain: &Domain) {
+        let Some(domain) = self.stores.lock().remove(&domain.root).and_then(|it| it.domain) else {
+            return;
+        };
+        let Environment { host, clock, .. } = &*self.environment;
+        let fence = Fence::new(clock.clone(), clock.since_boot() + REMOVAL_WINDOW);
+        let host = Arc::clone(host);
+        TaskKind::Probe.spawn(fence.scope(async move {
+            if let Err(error) = host.remove(&domain, StoredObject::Witness).await {
+                tracing::debug!(%error, "cannot remove the witness of claims");
+            }
+        }));
+    }
+
+    /// Returns the places of the witnesses that this node has seen and not dismissed.
+    pub(super) fn domains_in_use(&self) -> Vec<Domain> {
+        self.stores.lock().values().filter_map(|it| it.domain.clone()).collect()
+    }
+
+    /// Returns whether the store was able to hold a witness when it was last consulted.
+    pub(super) fn can_decide(&self, domain: &Domain) -> bool {
+        self.with_state(domain, |it| it.warning.is_none())
     }
 
     /// Returns a sentence for each store that was found unable to hold a witness.
@@ -167,6 +194,7 @@ impl Witness {
     fn observe(&self, domain: &Domain, testimony: Testimony) -> Duration {
         self.with_state(domain, |state| {
             let now = self.environment.clock.since_boot();
+            state.domain.get_or_insert_with(|| domain.clone());
             if state.nonce.replace(testimony.nonce) != Some(testimony.nonce) {
                 state.first_seen = now;
             }

@@ -7,10 +7,12 @@
 //! - For other stores, `direct` handles the request. `multipart` emulates multipart uploads, with
 //!   `completion`, `integrity` and `upload_listing`.
 //! - `forward_copy` and `copy` copy, and `atomic` rejects creates that must be atomic and can't be.
+//! - `conditional` lets one of two conditional writes win where the store would not.
 //! - `upload` reads request bodies, and `form` reads browser form uploads.
 
 mod atomic;
 mod completion;
+mod conditional;
 mod copy;
 mod delete_objects;
 mod direct;
@@ -103,7 +105,18 @@ pub(crate) async fn handle(
     if operation == Operation::DeleteObjects && state.filesystem.identity(caller).is_some() {
         return delete_objects::handle(state, head, record, request).await;
     }
-    forward::handle(state, head, record, request).await
+    let claim = conditional::claim(state, operation, &record, call.address.key(), &request.headers);
+    let Some(claim) = Box::pin(claim).await? else {
+        return forward::handle(state, head, record, request).await;
+    };
+    let state = Arc::clone(state);
+    let call = Arc::clone(call);
+    let caller = caller.clone();
+    let write = Box::pin(async move {
+        let head = CheckedHead { caller: &caller, call: &call, operation };
+        forward::handle(&state, head, record, request).await
+    });
+    conditional::run_claimed(claim, write).await
 }
 
 /// Returns the tags that PutObjectTagging sets, and leaves the body in place.

@@ -32,6 +32,7 @@ impl Coordinator for LocalCoordinator {
             | Change::CreateDirectory(_)
             | Change::Overwrite(_)
             | Change::Update(_)
+            | Change::Commit(_)
             | Change::Remove(_)
             | Change::RemoveDirectory(_) => Ok(None),
         }

@@ -75,6 +75,11 @@ impl FileLocks {
         }
     }
 
+    /// Returns whether a change under a lock is in progress.
+    pub(crate) fn has_fenced_calls(&self) -> bool {
+        !self.fenced_calls.lock().is_empty()
+    }
+
     /// Returns the sessions whose exclusive locks guard a change by `request`, or of `inode`.
     pub(crate) fn sessions_of(&self, request: Request, inode: Option<u64>) -> Vec<Arc<Session>> {
         let guards = self.guards_of(request, inode).into_iter();

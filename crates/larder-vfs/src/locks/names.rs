@@ -165,7 +165,8 @@ impl FileLocks {
 
     async fn current_lock_name(&self, number: u64) -> Result<(Arc<Session>, u64)> {
         let path = self.names.path_of(number).filter(|_| self.database_locks(number).is_empty());
-        let session = self.held.session(path.as_ref().and_then(|it| self.target_of(it))).await?;
+        let shared = path.as_ref().filter(|it| !self.held.are_local_on(&it.mount));
+        let session = self.held.session(shared.and_then(|it| self.target_of(it))).await?;
         let name =
             path.filter(|_| session.domain().is_some()).map_or(number, |it| self.name_of(&it));
         Ok((session, name))

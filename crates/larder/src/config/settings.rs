@@ -176,6 +176,10 @@ settings! {
         /// Mounts and directories with [write-back](write-back.md), such as `["scratch",
         /// "lake/checkpoints"]`. There, `close` returns before the store has the file.
         write_back: Option<Vec<String>>,
+        /// Mounts whose [file locks](mount.md#locks) exclude only the programs of this node, such
+        /// as `["scratch"]`. On other writable mounts that a cluster shares, a lock excludes all
+        /// nodes or fails.
+        local_locks: Option<Vec<String>>,
         /// Named key whose permissions apply to FUSE access. Without it or `users`, programs have
         /// full access.
         key: Option<String>,

@@ -404,6 +404,7 @@ fn fuse_settings(
     components: &ServerComponents,
     write_back: Arc<WriteBack>,
 ) -> larder_fuse::Settings {
+    components.locks.set_local_mounts(config.fuse.local_locks.clone().unwrap_or_default());
     let configured = config.mount.iter().map(|it| it.writable);
     let writable: Vec<_> =
         configured.chain(components.filesystem.mounts().iter().map(|it| it.is_writable)).collect();

@@ -2,7 +2,7 @@
 //! Gives `larder-locks` its stores and peers. The register bypasses all caches.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -10,7 +10,9 @@ use std::{
 use bytes::Bytes;
 use futures::TryStreamExt;
 use larder_async_trait::async_trait;
-use larder_client::{Filesystem, MountRecord, Presence};
+use larder_client::{
+    ConditionalWrite, Filesystem, MountRecord, Presence, WriteCondition, WriteMethod,
+};
 use larder_cluster::{Cluster, ClusterKey};
 use larder_core::{
     Cause, Error, ErrorKind, Key, Random, RangeSpec, Result, RetryPolicy, StoreKind, Version,
@@ -18,7 +20,10 @@ use larder_core::{
 };
 use larder_locks::{Domain, LockHost, LockService, Roster, StoredObject};
 use larder_protocol::{member::WorkerId, wire::peer::Peers};
-use larder_ufs::{Condition, ReadOutcome, mount::MountedStore};
+use larder_ufs::{
+    Condition, ReadOutcome,
+    mount::{MountedStore, PreconditionKind},
+};
 use larder_worker::Worker;
 use parking_lot::Mutex;
 
@@ -40,6 +45,9 @@ struct NodeLockHost {
     register: String,
     /// Where each register was last reached, so that its locks outlive the removal of that mount.
     last_reached: Mutex<Vec<(Domain, LockDirectory)>>,
+    /// The endpoints and roots that have passed the test of conditional writes. Held during a test,
+    /// because all of a node's tests use one scratch name.
+    tested: tokio::sync::Mutex<BTreeSet<(Option<String>, String)>>,
 }
 
 /// The directory of a store that holds a register.
@@ -73,6 +81,7 @@ pub(super) fn connect(
         service: Arc::downgrade(&locks),
         register: name,
         last_reached: Mutex::default(),
+        tested: tokio::sync::Mutex::default(),
     };
     locks.connect(Arc::new(host), clock, Random::new());
 }
@@ -83,6 +92,32 @@ impl NodeLockHost {
             StoredObject::Register => directory.key(&self.register),
             StoredObject::Witness => directory.key(&format!("{}-witness", self.register)),
         }
+    }
+
+    /// Tests whether an object store enforces conditional writes, and leaves no object behind.
+    async fn can_swap(&self, domain: &Domain, directory: &LockDirectory) -> Result<bool> {
+        let place = (domain.endpoint.clone(), domain.root.clone());
+        let mut tested = self.tested.lock().await;
+        let clock = self.filesystem.clock();
+        // A register shows that another node has tested the store.
+        let register = || self.read(domain, StoredObject::Register);
+        if tested.contains(&place) || TEST_RETRIES.retry(clock, register).await?.is_some() {
+            return Ok(true);
+        }
+        let scratch = directory.key(&format!("{:016x}-probe", self.node()))?;
+        let test = || Cause::Lock.scope(directory.store.can_swap(&scratch));
+        // One test can fail by chance, for example if a tool deletes the scratch object meanwhile.
+        let can_swap = match TEST_RETRIES.retry(clock, test).await {
+            Ok(false) => TEST_RETRIES.retry(clock, test).await,
+            decided => decided,
+        };
+        if let Err(error) = Cause::Lock.scope(directory.store.foreground().delete(&scratch)).await {
+            tracing::debug!(%error, %scratch, "cannot remove a scratch object");
+        }
+        if matches!(can_swap, Ok(true)) && tested.len() < REACHED_MAX {
+            tested.insert(place);
+        }
+        can_swap
     }
 
     fn directory(&self, domain: &Domain) -> Result<LockDirectory> {
@@ -142,17 +177,9 @@ impl LockHost for NodeLockHost {
 
     async fn obstacle(&self, domain: &Domain) -> Result<Option<String>> {
         let directory = self.directory(domain)?;
-        let scratch = directory.key("probe")?;
-        let test = || async {
-            // A register shows that another node has tested the store.
-            Ok(self.read(domain, StoredObject::Register).await?.is_some()
-                || Cause::Lock.scope(directory.store.can_swap(&scratch)).await?)
-        };
-        let clock = self.filesystem.clock();
-        // One test can fail by chance, for example if a tool deletes the scratch object meanwhile.
-        let can_share = directory.kind == StoreKind::Objects
-            && (TEST_RETRIES.retry(clock, test).await? || TEST_RETRIES.retry(clock, test).await?);
-        let obstacle = "that needs an object store which enforces conditional writes";
+        let can_share =
+            directory.kind == StoreKind::Objects && self.can_swap(domain, &directory).await?;
+        let obstacle = "its store is not an object store that enforces conditional writes";
         Ok((!can_share).then(|| obstacle.to_owned()))
     }
 
@@ -185,6 +212,32 @@ impl LockHost for NodeLockHost {
         let directory = self.directory(domain)?;
         let key = self.key_of(&directory, object)?;
         Cause::Lock.scope(directory.store.swap(&key, content, expected.as_ref())).await
+    }
+
+    async fn remove(&self, domain: &Domain, object: StoredObject) -> Result<()> {
+        let directory = self.directory(domain)?;
+        let key = self.key_of(&directory, object)?;
+        Cause::Lock.scope(directory.store.foreground().delete(&key)).await
+    }
+
+    async fn enforces(&self, write: ConditionalWrite<'_>) -> bool {
+        let ConditionalWrite { path, method, condition } = write;
+        let Ok(store) = self.worker.storage(&path.mount) else { return true };
+        if self.filesystem.kind(&path.mount) != StoreKind::Objects {
+            // A file system creates a name atomically, but can't compare a version.
+            return condition == WriteCondition::Absent;
+        }
+        let kind = match (method, condition) {
+            (WriteMethod::Upload, WriteCondition::Absent) => {
+                PreconditionKind::for_create(path.key.as_str(), 0)
+            }
+            (WriteMethod::Upload, WriteCondition::Version) => PreconditionKind::PutVersion,
+            (WriteMethod::Copy, WriteCondition::Absent) => PreconditionKind::CopyAbsent,
+            (WriteMethod::Copy, WriteCondition::Version) => PreconditionKind::CopyVersion,
+            (WriteMethod::Completion, WriteCondition::Absent) => PreconditionKind::CompleteAbsent,
+            (WriteMethod::Completion, WriteCondition::Version) => PreconditionKind::CompleteVersion,
+        };
+        store.enforces(kind).await == Some(true)
     }
 
     async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {
