@@ -5,7 +5,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
-use larder_core::{MountName, Path, Result};
+use larder_core::{Key, MountName, Path, Result};
 use larder_protocol::mounts::MountRecord;
 
 /// A file with one of these in its name is a marker.
@@ -35,10 +35,6 @@ pub trait QueuedUploads: Debug + Send + Sync {
     ///
     /// Fails with `Unavailable` if a change can't be sent. That change stays queued.
     async fn wait_for(&self, scope: UploadScope<'_>) -> Result<()>;
-
-    /// Like [`Self::wait_for`], for the file or directory `top`. Also fails, once, if a change
-    /// there was given up.
-    async fn flush(&self, top: &Path) -> Result<()>;
 }
 
 /// The upload queues of the other nodes.
@@ -48,6 +44,7 @@ pub trait PeerQueues: Debug + Send + Sync {
     fn has_peer_queues(&self) -> bool;
 
     /// Like [`QueuedUploads::wait_for`], on the other nodes. They stop queuing there for a while.
+    /// A node that stays silent is passed over.
     async fn recall(&self, mount: &MountRecord, scope: UploadScope<'_>) -> Result<()>;
 }
 
@@ -57,6 +54,26 @@ pub trait PeerQueues: Debug + Send + Sync {
 pub struct QueuePermit(Arc<()>);
 
 impl UploadScope<'_> {
+    /// Returns the key or the prefix that the scope names.
+    pub(crate) fn key(&self) -> Option<Key> {
+        match self {
+            Self::Name(path) | Self::Parents(path) => Some(path.key.clone()),
+            Self::Level(_, prefix) | Self::Prefix(_, prefix) => Key::new(prefix).ok(),
+            Self::Mount(_) => None,
+        }
+    }
+
+    /// Returns the same kind of scope at `path`.
+    pub(crate) fn moved_to<'b>(&self, path: &'b Path) -> UploadScope<'b> {
+        match self {
+            Self::Name(_) => UploadScope::Name(path),
+            Self::Parents(_) => UploadScope::Parents(path),
+            Self::Level(..) => UploadScope::Level(&path.mount, path.key.as_str()),
+            Self::Prefix(..) => UploadScope::Prefix(&path.mount, path.key.as_str()),
+            Self::Mount(_) => UploadScope::Mount(&path.mount),
+        }
+    }
+
     /// Returns the mount that the scope is in.
     pub fn mount(&self) -> &MountName {
         match self {

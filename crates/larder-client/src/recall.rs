@@ -8,16 +8,17 @@
 //! The requests of S3 clients and commands recall by themselves. A FUSE mount recalls when a call
 //! begins, and not for each of its requests, so that no upload waits for another queue.
 //!
-//! Locking: one lock guards the list of queues, and is held only to copy or extend it.
+//! Locking: a lock guards each list, and is held only to copy or extend it.
 
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures::future::try_join_all;
-use larder_core::{Error, Path, Result};
+use larder_core::{Error, Key, Path, Result, SnapshotName};
 use parking_lot::RwLock;
 
 use crate::{
     Caller, FrontEndKind,
+    filesystem::{BarrierKind, PeerBarrier, PeerBarriers, UnsavedChanges},
     mount_table::MountTable,
     queued_uploads::{PeerQueues, QueuedUploads, UploadScope, directory_part, has_marker_name},
 };
@@ -28,6 +29,9 @@ pub(crate) struct KnownQueues {
     /// The queues of this node's FUSE mounts, once they have queued something.
     local: RwLock<Vec<Weak<dyn QueuedUploads>>>,
     pub(crate) peers: OnceLock<Weak<dyn PeerQueues>>,
+    /// What barriers cover on this node, with or without write-back.
+    unsaved: RwLock<Vec<Weak<dyn UnsavedChanges>>>,
+    pub(crate) barriers: OnceLock<Weak<dyn PeerBarriers>>,
 }
 
 impl KnownQueues {
@@ -37,12 +41,30 @@ impl KnownQueues {
         local.push(Arc::downgrade(queue));
     }
 
-    pub(crate) fn local(&self) -> Vec<Arc<dyn QueuedUploads>> {
+    fn local(&self) -> Vec<Arc<dyn QueuedUploads>> {
         self.local.read().iter().filter_map(Weak::upgrade).collect()
     }
 
+    pub(crate) fn add_unsaved(&self, changes: &Arc<dyn UnsavedChanges>) {
+        let mut unsaved = self.unsaved.write();
+        unsaved.retain(|it| it.strong_count() > 0);
+        unsaved.push(Arc::downgrade(changes));
+    }
+
+    pub(crate) fn unsaved(&self) -> Vec<Arc<dyn UnsavedChanges>> {
+        self.unsaved.read().iter().filter_map(Weak::upgrade).collect()
+    }
+
     pub(crate) fn are_used(&self) -> bool {
-        !self.local.read().is_empty() || self.peers().is_some()
+        !self.local.read().is_empty() || self.has_peer_queues()
+    }
+
+    pub(crate) fn has_peer_queues(&self) -> bool {
+        self.peers().is_some()
+    }
+
+    pub(crate) fn peer_barriers(&self) -> Option<Arc<dyn PeerBarriers>> {
+        self.barriers.get()?.upgrade()
     }
 
     fn peers(&self) -> Option<Arc<dyn PeerQueues>> {
@@ -69,7 +91,8 @@ impl MountTable {
         self.recall_except(None, UploadScope::Parents(path)).await?;
         let key = path.key.name();
         if has_marker_name(key) {
-            self.recall_except(None, UploadScope::Prefix(&path.mount, directory_part(key))).await?;
+            let directory = Path::new(path.mount.clone(), Key::new(directory_part(key))?);
+            self.recall_complete(None, &directory).await?;
         }
         Ok(())
     }
@@ -80,27 +103,84 @@ impl MountTable {
         own: Option<&dyn QueuedUploads>,
         scope: UploadScope<'_>,
     ) -> Result<()> {
-        let mut local = self.queues.local();
-        local.retain(|it| !own.is_some_and(|own| std::ptr::addr_eq(own, Arc::as_ptr(it))));
-        let peers = self.queues.peers();
-        if local.is_empty() && peers.is_none() {
+        if !self.queues.are_used() {
             return Ok(());
         }
         let recall = async {
-            try_join_all(local.iter().map(|it| it.wait_for(scope))).await?;
-            match peers.zip(self.mount(scope.mount()).ok()) {
+            self.recall_on_node(own, scope).await?;
+            match self.queues.peers().zip(self.mount(scope.mount()).ok()) {
                 Some((peers, mount)) => peers.recall(&mount, scope).await,
                 None => Ok(()),
             }
         };
-        // The cause may name a file that the caller must not see.
-        Box::pin(recall).await.map_err(|_| {
-            Error::unavailable(
-                "a file that was written on a FUSE mount must reach the store first, but its \
-                 upload has failed; see `larder status`",
-            )
-        })
+        Box::pin(recall).await.map_err(|error| hide_cause(&error))
     }
+
+    /// Like [`Self::recall_except`] for all below `directory`, but passes over no silent node.
+    pub(crate) async fn recall_complete(
+        &self,
+        own: Option<&dyn QueuedUploads>,
+        directory: &Path,
+    ) -> Result<()> {
+        if !self.queues.are_used() {
+            return Ok(());
+        }
+        let recall = async {
+            let Path { mount, key } = directory;
+            self.recall_on_node(own, UploadScope::Prefix(mount, key.as_str())).await?;
+            let Some((peers, mount)) = self.queues.peer_barriers().zip(self.mount(mount).ok())
+            else {
+                return Ok(());
+            };
+            peers.pass(PeerBarrier::new(BarrierKind::Marker, &mount, key.clone())).await
+        };
+        Box::pin(recall).await.map_err(|error| hide_cause(&error))
+    }
+
+    /// A FUSE mount shows its `own` queued changes only in the mount where they were made. So it
+    /// too must recall those of the other mounts that have the same files.
+    async fn recall_on_node(
+        &self,
+        own: Option<&dyn QueuedUploads>,
+        scope: UploadScope<'_>,
+    ) -> Result<()> {
+        let local = self.queues.local();
+        if local.is_empty() {
+            return Ok(());
+        }
+        let is_own = |it: &Arc<dyn QueuedUploads>| own.is_some_and(|own| std::ptr::addr_eq(own, Arc::as_ptr(it)));
+        let others = Vec::from_iter(local.iter().filter(|it| !is_own(it)).map(|it| it.wait_for(scope)));
+        try_join_all(others).await?;
+        for alias in self.aliases(scope) {
+            try_join_all(local.iter().map(|it| it.wait_for(scope.moved_to(&alias)))).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the paths at which other mounts show what `scope` names.
+    fn aliases(&self, scope: UploadScope<'_>) -> Vec<Path> {
+        let mounts = self.mounts();
+        // A snapshot shows no later change.
+        let is_snapshot = SnapshotName::origin_in(scope.mount().as_str()).is_some();
+        let Some(own) = mounts.iter().find(|it| it.name == *scope.mount() && !is_snapshot) else {
+            return Vec::new();
+        };
+        let overlapping = mounts.iter().filter(|it| {
+            it.name != own.name && (it.uri.starts_with(&own.uri) || own.uri.starts_with(&it.uri))
+        });
+        let aliases = overlapping
+            .filter_map(|it| Some(Path::new(it.name.clone(), own.alias(&scope.key()?, it)?)));
+        aliases.collect()
+    }
+}
+
+/// The cause may name a file that the caller must not see, so only the log has it.
+fn hide_cause(error: &Error) -> Error {
+    tracing::warn!(%error, "a call has failed, because a queued change has not reached the store");
+    Error::unavailable(
+        "a file that was written on a FUSE mount must reach the store first, but its upload has \
+         failed or its node does not respond; see `larder status` and the log",
+    )
 }
 
 fn is_remote(caller: &Caller) -> bool {

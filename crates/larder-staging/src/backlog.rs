@@ -18,7 +18,7 @@ use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
 use crate::{
     drafts::Drafts, kept::list_kept, key_directories::staging_directories, staging::records_in,
-    uploads::uploads_in,
+    uploads::uploads_in, write_back::left_names,
 };
 
 /// Timeout for scanning the disk.
@@ -27,11 +27,13 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Access to all staged data on this node, for status reports and purges.
 #[derive(Debug, Clone)]
 pub struct StagingBacklog {
-    staging: PathBuf,
+    pub(crate) staging: PathBuf,
     pub(crate) uploads: PathBuf,
     /// The drafts of the running FUSE mounts.
     watched: Arc<RwLock<Vec<Weak<Drafts>>>>,
     scan_lock: Arc<Mutex<()>>,
+    /// Held while the upload queues are synced to the disk.
+    pub(crate) sync_lock: Arc<Mutex<()>>,
 }
 
 /// A staging directory, and the drafts of the mount that uses it, if any.
@@ -43,7 +45,7 @@ pub(crate) struct StagingArea {
 impl StagingBacklog {
     /// Creates a view of the `staging` and `uploads` directories.
     pub fn new(staging: PathBuf, uploads: PathBuf) -> Self {
-        Self { staging, uploads, watched: Arc::default(), scan_lock: Arc::default() }
+        Self { staging, uploads, watched: Arc::default(), scan_lock: Arc::default(), sync_lock: Arc::default() }
     }
 
     /// Reports the staging directory of `drafts` from memory, for as long as they exist.
@@ -112,7 +114,9 @@ fn add_files(report: &mut WaitingReport, StagingArea { directory: staging, draft
             }
             drafts.staging.names.waiting().into_iter().for_each(|it| report.files.add_file(it));
         }
-        None => records_in(staging).for_each(|file| report.files.add_file(file)),
+        None => {
+            records_in(staging).chain(left_names(staging)).for_each(|it| report.files.add_file(it));
+        }
     }
     for file in list_kept(staging) {
         let modified = fs::metadata(&file.local_path).and_then(|metadata| metadata.modified());

@@ -118,7 +118,7 @@ impl Draft {
     pub fn keep_lost_data(&self, reason: &str) {
         let state = self.lock();
         if let (DataSource::Staged(staged), true) = (&state.source, state.phase.is_linked()) {
-            staged.keep_aside(&state.path, reason);
+            self.staging.keep_aside(staged, &state.path, reason);
         }
     }
 

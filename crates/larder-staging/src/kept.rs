@@ -14,6 +14,7 @@ use std::{
     path::{Path as LocalPath, PathBuf},
 };
 
+use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::{Path, Result};
 use serde::{Deserialize, Serialize};
 
@@ -47,15 +48,42 @@ pub struct KeptOrigin {
     pub why: String,
 }
 
+/// The content of a note.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct KeptNote {
+    #[serde(flatten)]
+    pub(crate) origin: KeptOrigin,
+    /// Whether the next barrier that covers the file must fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unreported: bool,
+}
+
+impl KeptNote {
+    pub(crate) fn read(file: &LocalPath) -> Option<Self> {
+        serde_json::from_slice(&fs::read(file).ok()?).ok()
+    }
+
+    pub(crate) fn write(&self, file: &LocalPath) -> io::Result<()> {
+        AtomicFile::new(file, Durability::Unsynced).write(serde_json::to_vec(self)?)
+    }
+}
+
+/// Returns whether the user has removed the kept file to which `note` belongs.
+pub(crate) fn is_kept_file_removed(note: &LocalPath) -> bool {
+    let number = note.with_file_name(KEPT).join(note.file_stem().unwrap_or_default());
+    match fs::read_dir(number) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
 /// Returns the kept files in a staging directory.
 pub fn list_kept(staging: &LocalPath) -> Vec<KeptFile> {
     let entries_of = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten();
     let mut kept: Vec<KeptFile> = entries_of(staging.join(KEPT))
         .flat_map(|number| {
             let note = staging.join(number.file_name()).with_extension(NOTE);
-            let origin = fs::read(note).ok();
-            let origin: Option<KeptOrigin> =
-                origin.and_then(|text| serde_json::from_slice(&text).ok());
+            let origin = KeptNote::read(&note).map(|it| it.origin);
             entries_of(number.path()).map(move |entry| KeptFile {
                 local_path: entry.path(),
                 length: entry.metadata().map_or(0, |metadata| metadata.len()),
@@ -68,21 +96,6 @@ pub fn list_kept(staging: &LocalPath) -> Vec<KeptFile> {
 }
 
 impl StagedFile {
-    /// Keeps the file aside instead of uploading it, logs that, and returns its new local path.
-    pub(crate) fn keep_aside(&self, path: &Path, reason: &str) -> Option<PathBuf> {
-        match self.keep(&KeptOrigin { path: path.clone(), why: reason.to_owned() }) {
-            Ok(local_path) => {
-                let shown = local_path.display();
-                tracing::error!(%path, kept = %shown, "a written file was not uploaded: {reason}");
-                Some(local_path)
-            }
-            Err(error) => {
-                tracing::error!(%path, %error, "a written file was not uploaded: {reason}");
-                None
-            }
-        }
-    }
-
     /// Keeps aside a file whose record is unreadable, for example after a machine crash.
     pub(crate) fn keep_unknown(&self) {
         let number = self.path.with_file_name(KEPT).join(self.path.file_name().unwrap_or_default());
@@ -99,14 +112,14 @@ impl StagedFile {
     }
 
     /// Moves the file to the `kept` directory and returns its new path.
-    fn keep(&self, origin: &KeptOrigin) -> Result<PathBuf> {
+    fn keep(&self, origin: KeptOrigin) -> Result<PathBuf> {
         let number = self.path.with_file_name(KEPT).join(self.name());
         let local_path = number.join(file_name(&origin.path));
-        let text = serde_json::to_vec(origin).map_err(|error| self.failed(error.into()))?;
+        let note = KeptNote { origin, is_unreported: true };
         // Order matters: after a crash at any step, the next process can identify the data by its
         // record or note.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&number);
-        let noted = made.and_then(|()| fs::write(self.path.with_extension(NOTE), text));
+        let noted = made.and_then(|()| note.write(&self.path.with_extension(NOTE)));
         let moved = noted.and_then(|()| match self.has_dropped_parts() {
             // Its data is gone, so an empty file reports the loss.
             true => fs::write(&local_path, []),
@@ -133,6 +146,29 @@ fn file_name(path: &Path) -> &str {
 }
 
 impl Staging {
+    /// Keeps `staged` aside instead of uploading it to `path`, logs that, and returns its new local
+    /// path. The next barrier that covers `path` fails.
+    pub(crate) fn keep_aside(
+        &self,
+        staged: &StagedFile,
+        path: &Path,
+        reason: &str,
+    ) -> Option<PathBuf> {
+        match staged.keep(KeptOrigin { path: path.clone(), why: reason.to_owned() }) {
+            Ok(local_path) => {
+                self.losses.record_kept(staged.path.with_extension(NOTE), path);
+                let shown = local_path.display();
+                tracing::error!(%path, kept = %shown, "a written file was not uploaded: {reason}");
+                Some(local_path)
+            }
+            Err(error) => {
+                self.losses.record(&staged.path, path);
+                tracing::error!(%path, %error, "a written file was not uploaded: {reason}");
+                None
+            }
+        }
+    }
+
     /// Returns where the staged file `name`, written to `path`, is if it was kept aside.
     pub(crate) fn kept_path(&self, name: &str, path: &Path) -> PathBuf {
         self.directory.join(KEPT).join(name).join(file_name(path))
@@ -162,9 +198,10 @@ pub(crate) fn sweep_kept_in(staging: &LocalPath) {
             let _ = fs::remove_dir(entry.path());
         }
     }
-    let is_note = |path: &PathBuf| path.extension().is_some_and(|end| end == NOTE || end == LOSS);
+    let is_note = |path: &PathBuf| path.extension().is_some_and(|end| end == NOTE);
     for note in entries_of(staging).map(|entry| entry.path()).filter(is_note) {
         if !kept.join(note.file_stem().unwrap_or_default()).exists() {
+            remove(&note.with_extension(LOSS));
             remove(&note);
         }
     }

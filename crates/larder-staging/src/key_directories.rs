@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::kept::NOTE;
+use crate::{kept::NOTE, write_back::LOSS};
 
 /// The directory that holds them, in the main staging directory.
 const KEYS: &str = "keys";
@@ -28,7 +28,8 @@ pub fn key_staging(staging: &Path, key: &str) -> PathBuf {
 pub fn keys_with_leftovers(staging: &Path) -> Vec<String> {
     let has_leftovers = |key: &String| {
         let entries = fs::read_dir(key_staging(staging, key)).into_iter().flatten().flatten();
-        entries.map(|it| it.path()).any(|it| it.is_file() && it.extension() != Some(NOTE.as_ref()))
+        let is_note = |path: &Path| path.extension().is_some_and(|it| it == NOTE || it == LOSS);
+        entries.map(|it| it.path()).any(|it| it.is_file() && !is_note(&it))
     };
     keys_in(staging).filter(has_leftovers).collect()
 }

@@ -119,6 +119,7 @@ impl Draft {
     ///
     /// Fails with `Stale` if another client has changed the file. The draft is then abandoned.
     pub async fn check_not_superseded(&self) -> Result<()> {
+        self.check_not_cancelled()?;
         let has_waited = self.is_queued() && !self.has_fresh_permit();
         let is_due = {
             let state = self.lock();
@@ -175,6 +176,7 @@ impl Draft {
         let kind = self.staging.filesystem.kind(&path.mount);
         match &found {
             None if is_late || (self.staging.is_shared && stored.is_some()) => {
+                self.give_up_followers().await?;
                 return Err(self.give_way("another client removed the file in the meantime"));
             }
             None => self.claim.set(ClaimState::OpenOrCreate),
@@ -259,7 +261,7 @@ impl Draft {
         let mut state = self.lock();
         let message = format!("{} was not uploaded: {reason}", state.path);
         let DataSource::Staged(staged) = &state.source else { return Error::stale(message) };
-        let is_kept = staged.keep_aside(&state.path, reason).is_some();
+        let is_kept = self.staging.keep_aside(staged, &state.path, reason).is_some();
         if !is_kept && !staged.has_dropped_parts() {
             return Error::unavailable(message + "; free space on the state disk to keep it aside");
         }

@@ -13,6 +13,7 @@ use crate::{
     kept::{list_kept, sweep_kept_in},
     staging::{failed, label_of, labelled_in, records_in, remove},
     uploads::uploads_in,
+    write_back::{Losses, left_names},
 };
 
 impl StagingBacklog {
@@ -58,10 +59,10 @@ impl StagingArea {
             .map(|it| it.path())
             .collect();
         written.extend(records_in(&self.directory).filter_map(|it| it.path?.parse().ok()));
-        let names = self.drafts.iter().flat_map(|it| it.staging.names.waiting());
-        written.extend(names.filter_map(|it| it.path?.parse().ok()));
         // A kept file's note contains its name and outlives it, so remove orphaned notes.
         sweep_kept_in(&self.directory);
+        written.extend(left_names(&self.directory).filter_map(|it| it.path?.parse().ok()));
+        written.extend(Losses::read(&self.directory).paths().into_iter().flatten());
         let kept = list_kept(&self.directory);
         written.extend(kept.iter().filter_map(|it| Some(it.origin.as_ref()?.path.clone())));
         written.extend(renames_in(&self.directory).flat_map(|it| [it.from, it.to]));

@@ -142,7 +142,7 @@ impl Draft {
         }
         if let DataSource::Staged(staged) = &state.source {
             if state.is_interrupted() {
-                staged.keep_aside(&state.path, KILLED);
+                self.staging.keep_aside(staged, &state.path, KILLED);
                 self.claim.set(ClaimState::Overwrite);
             }
             staged.remove();

@@ -126,10 +126,7 @@ impl Drafts {
                 record.location.as_ref().zip(current).is_some_and(|(own, current)| *own != current);
             let reason = reason_not_to_upload(&record, self.staging.boot_id());
             if let Some(reason) = reason.or(is_relocated.then_some(RELOCATED)) {
-                let local_path = staged.keep_aside(&record.path, reason);
-                if record.queued.is_some() {
-                    self.staging.losses.record(&staged.path, &record.path);
-                }
+                let local_path = self.staging.keep_aside(&staged, &record.path, reason);
                 aside.extend(local_path.map(|local_path| FileKeptAside {
                     local_path,
                     staged,
@@ -140,7 +137,8 @@ impl Drafts {
             let (draft, duplicate) =
                 self.get_or_insert(Draft::recover(&self.staging, &staged, &record)?);
             if duplicate.is_some() {
-                staged.keep_aside(&record.path, "another file was written under its name");
+                let reason = "another file was written under its name";
+                self.staging.keep_aside(&staged, &record.path, reason);
                 continue;
             }
             if let Some(place) = record.queued {
@@ -193,7 +191,8 @@ impl Drafts {
             return RecoveryAction::Upload;
         }
         let reason = "the store now has a different version";
-        if draft.give_up(|staged, path| is_stored || staged.keep_aside(path, reason).is_some()) {
+        let keep = |staged: &StagedFile, path: &Path| self.staging.keep_aside(staged, path, reason);
+        if draft.give_up(|staged, path| is_stored || keep(staged, path).is_some()) {
             self.remove(draft);
             return RecoveryAction::Detached;
         }
@@ -306,7 +305,7 @@ async fn retry_until_decided(
     upload: impl Fn(Arc<Draft>),
 ) {
     loop {
-        drafts.staging.filesystem.clock().sleep(RETRY_INTERVAL).await;
+        file.draft.back_off(RETRY_INTERVAL).await;
         match drafts.decide(&file).await {
             RecoveryAction::Upload => return upload(file.draft),
             RecoveryAction::Detached => return,

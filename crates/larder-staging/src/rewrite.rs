@@ -74,7 +74,7 @@ impl Draft {
             false => return false,
         };
         // A failed move is logged. The draft must not be uploaded either way.
-        staged.keep_aside(&state.path, reason);
+        self.staging.keep_aside(staged, &state.path, reason);
         let made = state.bytes.made;
         state.mark_abandoned(made);
         true
@@ -83,7 +83,7 @@ impl Draft {
     /// Keeps the data aside instead of uploading it, and detaches the draft. Returns `false` if the
     /// draft has a writer or is saved, or its data cannot be moved.
     pub fn keep_aside(&self, reason: &str) -> bool {
-        self.give_up(|staged, path| staged.keep_aside(path, reason).is_some())
+        self.give_up(|staged, path| self.staging.keep_aside(staged, path, reason).is_some())
     }
 
     /// Like [`Draft::keep_aside`], but calls `put_aside` to dispose of the data.
@@ -108,8 +108,8 @@ impl Draft {
             return false;
         }
         if let DataSource::Staged(staged) = &state.source
-            && staged
-                .keep_aside(&state.path, "the store refused its upload and its removal")
+            && self.staging
+                .keep_aside(staged, &state.path, "the store refused its upload and its removal")
                 .is_none()
         {
             return false;

@@ -42,7 +42,7 @@ use crate::{
     lineage::EditLog,
     mount_journal::MountJournal,
     unchanged::UnchangedBytes,
-    write_back::{Losses, QueuePlace, QueuedNames, UploadQueues},
+    write_back::{Losses, QueuePlace, QueuedNames, UploadQueues, adopt_synced_queue},
 };
 
 /// The file that holds the kernel's boot id.
@@ -55,7 +55,7 @@ pub(crate) const CHUNK: usize = 1 << 20;
 const SPACE_CHECK_BYTES: u64 = 64 << 20;
 
 /// The file extension of a record.
-const RECORD: &str = "json";
+pub(crate) const RECORD: &str = "json";
 /// The suffix of a label. It is not an extension, so a label that is not adopted counts as garbage.
 const LABEL: &str = "-label";
 
@@ -148,7 +148,7 @@ impl Staging {
     ) -> Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         made.map_err(|error| failed(&directory, error))?;
-        let boot_id = fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_owned();
+        adopt_synced_queue(&directory).map_err(|error| failed(&directory, error))?;
         Ok(Self {
             queues: UploadQueues::default(),
             names: QueuedNames::default(),
@@ -157,7 +157,7 @@ impl Staging {
             filesystem,
             runtime,
             random: Random::new(),
-            boot_id,
+            boot_id: read_boot_id(),
             copies: Default::default(),
             journal: MountJournal::default(),
             lost: OnceLock::new(),
@@ -269,7 +269,10 @@ impl Staging {
                 (Ok(file), None) => {
                     let staged = StagedFile::new(file, path);
                     match record_of(&staged.path).exists() || staged.changed_digest()?.is_some() {
-                        true => staged.keep_unknown(),
+                        true => {
+                            self.losses.record_unknown(&staged.path);
+                            staged.keep_unknown();
+                        }
                         false => staged.remove(),
                     }
                 }
@@ -277,6 +280,11 @@ impl Staging {
         }
         Ok(recovered)
     }
+}
+
+/// Returns the kernel's boot id, which is empty if /proc does not show it.
+pub(crate) fn read_boot_id() -> String {
+    fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_owned()
 }
 
 /// Returns the staged files that are waiting for a mount to recover them.

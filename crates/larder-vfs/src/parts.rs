@@ -74,7 +74,9 @@ impl VfsParts {
             Staging::open(directory, Arc::clone(&self.filesystem), self.runtime.clone())?;
         (staging.key, staging.journal) = (self.key.clone(), self.journal.clone());
         (staging.keep_free_percent, staging.is_shared) = (self.keep_free_percent, self.is_shared);
-        Ok(Some(Arc::new(Drafts::new(staging))))
+        let drafts = Arc::new(Drafts::new(staging));
+        self.filesystem.add_unsaved(&(Arc::clone(&drafts) as _));
+        Ok(Some(drafts))
     }
 
     pub(crate) fn context(&self) -> MountContext {

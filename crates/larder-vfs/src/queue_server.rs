@@ -7,7 +7,6 @@ use larder_async_trait::async_trait;
 use larder_client::{QueuePermit, QueuedUploads, UploadScope};
 use larder_core::{Path, Result};
 use larder_locks::QueueHost;
-use larder_staging::Drafts;
 
 use crate::{
     inodes::{Inode, parent_directory},
@@ -20,8 +19,7 @@ impl Vfs {
         if let Some(exchange) = self.coordinator.queue_exchange() {
             exchange.add_host(&(Arc::clone(self) as _));
         }
-        let has_queued = |it: &&Arc<Drafts>| it.has_used_queues() || it.staging.has_losses();
-        let Some(drafts) = self.names.drafts.as_ref().filter(has_queued) else {
+        let Some(drafts) = self.names.drafts.as_ref().filter(|it| it.has_used_queues()) else {
             return;
         };
         self.names.show_queues();

@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, pin::pin, sync::Arc, time::Duration};
 
-use larder_client::{DirectoryEntry, Node, QueuedUploads, directory};
+use larder_client::{DirectoryEntry, Node, directory};
 use larder_core::{Error, ErrorKind, Path, Result};
 
 use crate::{
@@ -28,18 +28,16 @@ impl Vfs {
         Ok(handle)
     }
 
-    /// Waits until the store has the queued files below a directory, for fsync(2).
+    /// Waits until the store has the changes below a directory, for fsync(2).
     pub async fn sync_directory(&self, inode: u64) -> Result<()> {
-        match self.names.inodes.get(inode).as_deref() {
-            Some(Inode::Root) => self.namespace.filesystem.flush_all().await,
-            Some(Inode::Directory(directory)) => {
-                if let Some(drafts) = &self.names.drafts {
-                    drafts.flush(directory).await?;
-                }
-                self.names.recall_below(directory).await
-            }
+        let filesystem = &self.namespace.filesystem;
+        let flushed = match self.names.inodes.get(inode).as_deref() {
+            Some(Inode::Root) => filesystem.flush_all().await,
+            Some(Inode::Directory(directory)) => filesystem.flush(directory).await,
             Some(Inode::File(..) | Inode::Draft(_)) | None => Ok(()),
-        }
+        };
+        // The program gets only an error number.
+        flushed.inspect_err(|error| tracing::warn!(%error, "the sync of a directory has failed"))
     }
 
     /// Closes a directory.

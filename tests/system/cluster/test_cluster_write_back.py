@@ -10,7 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from botocore.exceptions import ClientError
-from support.harness import WAIT_S, until
+from support.harness import FULL, WAIT_S, until
+from support.nodes import report
 from support.proxied_lake import error_of, settled
 from support.queuing_lake import sync
 
@@ -162,6 +163,54 @@ def test_the_queue_of_a_lost_node_blocks_nobody_and_replaces_nothing(pair, store
     assert (stored(key), settled(pair.writer)) == ({key: b"newer"}, {key: b"queued"})
 
 
+def test_a_silent_node_fails_the_barriers_over_its_queue_until_it_returns(pair, stored):
+    name, other = pair.new_directory(), pair.new_directory()
+    sync(pair.here)
+    pair.queue(f"{name}/part", "queued")
+    node = report(pair.writer)[0]["id"]
+    pair.writer.process.send_signal(signal.SIGSTOP)
+    try:
+        flushed = pair.reader.cli("flush", f"/lake/{name}", check=False)
+        assert flushed.returncode == 6 and node in flushed.stderr and f"/{name}/" in flushed.stderr
+        assert [error_of(sync, it) for it in [pair.there / name, pair.there / other]] == ["EIO", None]
+        pair.reader.cli("flush", f"/lake/{other}")
+        assert error_of((pair.there / name / "_SUCCESS").touch) == "EIO"
+        assert stored(f"{name}/") == {f"{name}/": b""}
+    finally:
+        pair.writer.process.send_signal(signal.SIGCONT)
+    until(lambda: error_of(sync, pair.there / name) is None)
+    assert stored(f"{name}/part") == {f"{name}/part": b"queued"}
+
+
+@FULL
+def test_a_lost_queue_counts_after_a_restart_and_on_a_new_node_until_it_is_forgotten(pair):
+    name = pair.new_directory()
+    pair.queue(f"{name}/part", "queued")
+    node = report(pair.writer)[0]["id"]
+    until((pair.reader.state / "peer-queues.json").exists)
+    pair.writer.kill()
+    pair.reader.cli("restart")
+    pair.cluster.first = int(report(pair.reader)[0]["address"].rpartition(":")[2])
+    nodes = [pair.reader, pair.cluster.add()]
+    assert [it.cli("flush", f"/lake/{name}", check=False).returncode for it in nodes] == [6, 6]
+    pair.reader.cli("forget", node)
+    for it in nodes:
+        until(lambda it=it: it.cli("flush", f"/lake/{name}", check=False).returncode == 0)
+
+
+def test_a_loss_fails_one_barrier_of_each_node_and_a_stopped_node_fails_none(pair, origin, bucket):
+    name = pair.new_directory()
+    pair.queue(f"{name}/part", "queued")
+    origin.s3.put_object(Bucket=bucket, Key=f"{name}/part", Body=b"theirs")
+    (pair.there / name / "part").stat()
+    assert settled(pair.writer) == {f"{name}/part": b"queued"}
+    assert [error_of(sync, it / name) for it in [pair.there, pair.there, pair.here, pair.here]] == ["EIO", None] * 2
+    sync(pair.there)
+    (pair.here / pair.new_directory() / "last").write_text("last")
+    pair.writer.stop()
+    sync(pair.there)
+
+
 def test_a_returning_node_spares_what_a_rerun_has_written_even_with_equal_content(pair, stored):
     name = pair.new_directory()
     here, there = pair.here / name, pair.there / name
@@ -184,7 +233,7 @@ def test_a_returning_node_spares_what_a_rerun_has_written_even_with_equal_conten
     newer = {"removed": b"same", "overwritten": b"same", "was-directory": b"file", "held/f": b"inside"}
     for file, data in newer.items():
         (there / file).write_bytes(data)
-    sync(there)
+    assert settled(pair.reader) == {}
     pair.writer.start()
     assert error_of(sync, here) == "EIO"
     assert settled(pair.writer).keys() == {f"{name}/{it}" for it in ["held", "overwritten", "was-directory/f"]}

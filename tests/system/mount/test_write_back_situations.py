@@ -448,8 +448,8 @@ def test_a_kill_during_a_checkpoint_leaves_the_previous_one_in_the_store(lake, t
     # This machine uploads the files that were closed, and not the one that was half written.
     lake.proxy.faults()
     lake.larder.start()
-    sync(lake.root)
     unfinished = {"checkpoint-3/weights"} if phase == "writing" else set()
+    assert error_of(sync, lake.root) == ("EIO" if unfinished else None)
     assert settled(lake.larder).keys() == unfinished
     closed = (names[2] | names[3]) - unfinished if unfinished else names[3]
     assert lake.stored() == {name: written[name] for name in closed}

@@ -66,6 +66,14 @@ def test_umount_waits_for_write_back(host, uri, proxy, stored, options):
     assert "train/result" in stored()
 
 
+def test_umount_unmounts_but_fails_while_a_file_is_set_aside(host, uri):
+    host.run(f"mount -t larder {uri} /mnt/data; sh -c 'exec >/mnt/data/a.txt; echo half; kill -9 $$' || true")
+    until(lambda: "/data/a.txt was not uploaded" in host.attempt("larder --state /mnt/data status --verbose").stdout)
+    failed = host.attempt("umount /mnt/data")
+    assert failed.returncode == MOUNT_FAILURE and "/data/a.txt was not uploaded" in failed.stderr
+    host.run("! grep fuse.larder /proc/self/mountinfo")
+
+
 def test_open_files_survive_a_restart_and_a_crash(host, uri):
     host.run(f"mount -t larder {uri} /mnt/data")
     with open(host.root / "mnt/data/a.txt", "rb", buffering=0) as file:

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The crate's entry point. [`Filesystem`] wires up the components and delegates each call to one
 //! of them. Some calls go directly to the worker once they are authorized. The methods are grouped
-//! into `access`, `files`, `batch`, `copy`, `moves`, `link`, `bulk` and `node`.
+//! into `access`, `files`, `batch`, `copy`, `moves`, `link`, `bulk`, `queues`, `barriers` and
+//! `node`.
 
 mod access;
 mod attributes;
+mod barrier_scope;
+mod barriers;
 mod batch;
 mod bulk;
 mod copy;
@@ -40,7 +43,12 @@ use crate::{
     writer::Writer,
 };
 
-pub use self::link::{LinkContent, LinkRequest};
+pub use self::{
+    barrier_scope::{
+        Barrier, BarrierKind, PeerBarrier, PeerBarriers, StrandedChange, UnsavedChanges,
+    },
+    link::{LinkContent, LinkRequest},
+};
 pub use crate::worker_link::REPLY_WAIT_MAX;
 
 /// The components of a [`Filesystem`].

@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
 use larder_core::{Path, Result};
 
 use super::Filesystem;
-use crate::{QueuedUploads, UploadScope, directory::root};
+use crate::{QueuedUploads, UploadScope};
 
 impl Filesystem {
     /// Makes the other front ends and mounts wait for the queues of a FUSE mount.
@@ -32,25 +31,13 @@ impl Filesystem {
         self.mounts.recall_except(own, scope)
     }
 
-    /// Waits until the store has what any node has queued at or below `top`.
-    ///
-    /// Fails as [`QueuedUploads::flush`].
-    pub async fn flush(&self, top: &Path) -> Result<()> {
-        self.flush_on_node(top).await?;
-        self.recall(None, UploadScope::Prefix(&top.mount, top.key.as_str())).await
-    }
-
-    /// Waits until the stores have all that this node has queued.
-    ///
-    /// Fails as [`QueuedUploads::flush`], after it has tried every mount.
-    pub async fn flush_all(&self) -> Result<()> {
-        let roots = Vec::from_iter(self.mounts().iter().map(|it| root(it.name.clone())));
-        join_all(roots.iter().map(|it| self.flush_on_node(it))).await.into_iter().collect()
-    }
-
-    /// Like [`Self::flush`], for what this node has queued.
-    pub async fn flush_on_node(&self, top: &Path) -> Result<()> {
-        let queues = self.mounts.queues.local();
-        join_all(queues.iter().map(|it| it.flush(top))).await.into_iter().collect()
+    /// Like [`Self::recall`], before a change that tells readers that `directory` is complete.
+    /// Also fails if a silent node has announced a queue there.
+    pub fn recall_complete(
+        &self,
+        own: Option<&dyn QueuedUploads>,
+        directory: &Path,
+    ) -> impl Future<Output = Result<()>> {
+        self.mounts.recall_complete(own, directory)
     }
 }

@@ -22,6 +22,7 @@ use larder_client::{
 use larder_control::{BenchBody, ExplainResponse, StatResponse, StatusDocument};
 use larder_core::{ByteRange, Error, Path, RangeSpec};
 use larder_overview::{Overview, Viewer};
+use larder_client::filesystem::BarrierKind;
 use serde::Deserialize;
 
 use super::{admin, change, idle, jobs, rights, snapshots};
@@ -71,6 +72,9 @@ struct FlushBody {
     /// Whether to leave out what other nodes have queued at that path.
     #[serde(default)]
     only_this_node: bool,
+    /// Whether the caller ends the server next, and then reports the lost changes itself.
+    #[serde(default)]
+    before_stop: bool,
 }
 
 pub(super) fn router(context: HttpContext) -> Router {
@@ -181,9 +185,11 @@ async fn cache(call: Call, JsonBody(body): JsonBody<CacheRequest>) -> JsonReply<
 
 async fn flush(call: Call, JsonBody(body): JsonBody<FlushBody>) -> JsonReply<()> {
     let filesystem = &call.context.filesystem;
-    let Some(path) = body.path else { return Ok(Json(filesystem.flush_all().await?)) };
+    let Some(path) = body.path else {
+        let kind = if body.before_stop { BarrierKind::Stop } else { BarrierKind::Flush };
+        return Ok(Json(filesystem.flush_node(kind).await?));
+    };
     let path: Path = path.parse()?;
-    filesystem.mount(&path.mount)?;
     match body.only_this_node {
         true => filesystem.flush_on_node(&path).await?,
         false => filesystem.flush(&path).await?,

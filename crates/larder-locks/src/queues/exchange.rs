@@ -1,21 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sends and answers the messages about queued changes.
 //!
-//! Locking: directories are opened in turn, and calls take turns to catch up. No other lock is
-//! held across an await. That of the own directories is taken before that of the claims.
+//! Locking: announcements and withdrawals are sent in turn, so that they arrive in order, and calls
+//! take turns to catch up. No other lock is held across an await. That of the own directories is
+//! taken before that of the claims.
 
 use std::{
     collections::BTreeSet,
     fmt::Debug,
     mem::replace,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use larder_async_trait::async_trait;
-use larder_client::{MountRecord, QueuePermit, UploadScope, directory::root};
+use larder_client::{Filesystem, MountRecord, QueuePermit, UploadScope, directory::root, filesystem::PeerBarriers};
 use larder_core::{
     Error, Result, TaskKind,
     background::spawn_service_on,
@@ -25,9 +26,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime;
 
 use super::{
-    announced::{AnnouncedDirectories, Reach},
+    announced::{AnnouncedDirectories, Counted, Reach},
     messages::{
-        ANNOUNCEMENT_INTERVAL, ANNOUNCEMENT_TTL, Announcement, QueueMessage, Recall, RecallReply,
+        ANNOUNCEMENT_INTERVAL, ANNOUNCEMENT_TTL, Announcement, Awaited, KnownDirectories, NodeDirectories, QueueMessage, Recall, RecallReply,
     },
     own::OwnDirectories,
 };
@@ -36,15 +37,15 @@ use crate::{
     protocol::{decode, encode},
 };
 
-const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the reply to a recall waits for the uploads, and how long the sender of the recall
 /// waits for the reply.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 const RECALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a recall is repeated, and the time after which it fails.
-const RECALL_PAUSE: Duration = Duration::from_millis(50);
-const RECALL_WAIT_MAX: Duration = Duration::from_secs(600);
+pub(super) const RECALL_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RECALL_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// One FUSE mount, with its upload queues if it has any.
 #[async_trait]
@@ -60,18 +61,30 @@ pub trait QueueHost: Debug + Send + Sync {
 /// Connects the upload queues of this node's FUSE mounts with the other nodes.
 #[derive(Debug)]
 pub struct QueueExchange {
-    members: Arc<Members>,
+    pub(super) members: Arc<Members>,
     claims: Arc<Holder>,
+    /// Set once this node knows all changes that a previous process has left.
+    pub(super) filesystem: OnceLock<Weak<Filesystem>>,
+    pub(super) route: OnceLock<Arc<dyn PeerBarriers>>,
     hosts: Mutex<Vec<Weak<dyn QueueHost>>>,
-    own: Mutex<OwnDirectories>,
-    announced: RwLock<AnnouncedDirectories>,
-    opening_turn: tokio::sync::Mutex<()>,
+    pub(super) own: Mutex<OwnDirectories>,
+    pub(super) announced: RwLock<AnnouncedDirectories>,
+    pub(super) announcing_turn: tokio::sync::Mutex<()>,
     /// Until when this node may lack announcements, which a previous process has received.
-    catch_up_end: Duration,
-    /// The nodes that this node has asked for the announcements that it may lack.
+    pub(super) catch_up_end: Duration,
+    /// The nodes that have told this node the announcements that it may lack.
     asked: tokio::sync::Mutex<BTreeSet<u64>>,
-    /// Whether a task repeats the announcements and expires those of others.
+    /// Whether a task repeats the announcements and reviews those of others.
     is_maintained: Mutex<bool>,
+}
+
+/// What became of one recall message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecallOutcome {
+    Stored,
+    Pending,
+    /// The holder has not replied. It may be restarting.
+    Silent,
 }
 
 impl QueueExchange {
@@ -84,7 +97,9 @@ impl QueueExchange {
             hosts: Mutex::default(),
             own: Mutex::default(),
             announced: RwLock::default(),
-            opening_turn: tokio::sync::Mutex::default(),
+            filesystem: OnceLock::new(),
+            route: OnceLock::new(),
+            announcing_turn: tokio::sync::Mutex::default(),
             is_maintained: Mutex::default(),
         }
     }
@@ -103,7 +118,7 @@ impl QueueExchange {
         if let Some(permit) = permit() {
             return Some(permit);
         }
-        let _turn = self.opening_turn.lock().await;
+        let _turn = self.announcing_turn.lock().await;
         if self.own.lock().may_open(uri, self.members.now()) {
             waiting(Wait::Peer, self.open(uri)).await;
         }
@@ -134,17 +149,16 @@ impl QueueExchange {
             UploadScope::Prefix(_, prefix) => (prefix, Reach::Descendants),
             UploadScope::Mount(_) => return Ok(()),
         };
-        if self.members.now() < self.catch_up_end {
-            waiting(Wait::Peer, self.catch_up()).await;
-        }
+        self.catch_up_if_new().await;
         let uri = mount.store_uri(&root(mount.name.clone()).key) + key;
         let is_name = matches!(scope, UploadScope::Name(_) | UploadScope::Parents(_));
-        let select = || self.announced.read().select(&uri, reach, self.members.now());
+        let select = || self.announced.read().select(&uri, reach, Counted::CurrentAt(self.members.now()));
         let deadline = self.members.now() + RECALL_WAIT_MAX;
         let recall_from = async |holder: u64| {
             while let Some(directories) = select().remove(&holder) {
-                let recall = Recall { directories, name: is_name.then(|| uri.clone()) };
-                if self.send_recall(holder, recall).await? {
+                let awaited = if is_name { Awaited::Name(uri.clone()) } else { Awaited::Entries };
+                let recall = Recall { directories, awaited };
+                if self.send_recall(holder, recall).await? == RecallOutcome::Stored {
                     break;
                 }
                 if deadline <= self.members.now() {
@@ -164,7 +178,12 @@ impl QueueExchange {
                 self.record(&announcement);
                 encode(&())
             }
-            QueueMessage::ListQueues => encode(&Vec::from_iter(self.own.lock().announced())),
+            QueueMessage::WithdrawDirectories(NodeDirectories { node, directories }) => {
+                directories.iter().for_each(|uri| self.announced.write().remove(node, uri));
+                encode(&())
+            }
+            QueueMessage::ReviewDirectories(directories) => encode(&self.settled(directories).await),
+            QueueMessage::ListQueues => encode(&self.known_directories()),
             QueueMessage::RecallDirectories(recall) => encode(&self.answer(recall).await),
         })
     }
@@ -191,24 +210,47 @@ impl QueueExchange {
         directories: Vec<String>,
         is_first: bool,
     ) -> bool {
-        let node = self.members.environment.host.node();
-        let message =
-            &QueueMessage::AnnounceDirectories(Announcement { node, directories, is_first });
+        let announcement = Announcement { node: self.node(), directories, is_first };
+        self.tell(peers, &QueueMessage::AnnounceDirectories(announcement)).await
+    }
+
+    /// Returns whether all `peers` have replied.
+    pub(super) async fn tell(
+        &self,
+        peers: impl IntoIterator<Item = u64>,
+        message: &QueueMessage,
+    ) -> bool {
         let send = |peer| self.members.call::<()>(peer, message, ANNOUNCEMENT_TIMEOUT);
         join_all(peers.into_iter().map(send)).await.iter().all(Result::is_ok)
     }
 
-    /// Asks each node once for its directories.
-    async fn catch_up(self: &Arc<Self>) {
+    pub(super) async fn catch_up_if_new(self: &Arc<Self>) {
+        if self.members.now() < self.catch_up_end {
+            waiting(Wait::Peer, self.catch_up()).await;
+        }
+    }
+
+    /// Asks each node for the directories that it knows of, until it answers. Returns whether any has.
+    pub async fn catch_up(self: &Arc<Self>) -> bool {
         let mut asked = self.asked.lock().await;
-        let new = self.members.live_peers().into_iter().filter(|node| asked.insert(*node));
+        let mut new = self.members.live_peers();
+        new.retain(|node| !asked.contains(node));
         let ask = async |node: u64| {
             let listed = self.members.call(node, &QueueMessage::ListQueues, CATCH_UP_TIMEOUT).await;
-            if let Ok(directories) = listed {
-                self.record(&Announcement { node, directories, is_first: false });
-            }
+            let KnownDirectories { own, others } = listed.ok()?;
+            self.record(&Announcement { node, directories: own, is_first: false });
+            self.add_peer_directories(&others);
+            Some(node)
         };
-        join_all(new.map(ask)).await;
+        let answered = join_all(new.into_iter().map(ask)).await;
+        asked.extend(answered.into_iter().flatten());
+        !asked.is_empty()
+    }
+
+    /// A node that has just stopped responding still has current announcements, so all are listed.
+    fn known_directories(&self) -> KnownDirectories {
+        let own = self.own.lock().announced().cloned().collect();
+        KnownDirectories { own, others: self.peer_directories() }
     }
 
     fn record(self: &Arc<Self>, announcement: &Announcement) {
@@ -222,32 +264,44 @@ impl QueueExchange {
         }
     }
 
-    /// Returns whether the store has the changes. A holder that does not reply may be restarting.
-    async fn send_recall(&self, holder: u64, recall: Recall) -> Result<bool> {
+    /// Fails if the holder replies that a change has not reached the store.
+    pub(super) async fn send_recall(&self, holder: u64, recall: Recall) -> Result<RecallOutcome> {
         let message = QueueMessage::RecallDirectories(recall);
+        let asked = self.members.now();
         match self.members.call(holder, &message, RECALL_TIMEOUT).await {
-            Ok(RecallReply::Stored(closed)) => {
-                closed.iter().for_each(|uri| self.announced.write().remove(holder, uri));
-                Ok(true)
+            Ok(RecallReply::Stored(settled)) => {
+                let mut announced = self.announced.write();
+                settled.iter().for_each(|uri| announced.remove_if_older(holder, uri, asked));
+                Ok(RecallOutcome::Stored)
             }
-            Ok(RecallReply::Failed) => Err(Error::unavailable("another node's upload has failed")),
-            Ok(RecallReply::Pending) | Err(_) => Ok(false),
+            Ok(RecallReply::Failed(cause)) => {
+                Err(Error::unavailable(format!("on node {holder:016x}: {cause}")))
+            }
+            Ok(RecallReply::Pending) => Ok(RecallOutcome::Pending),
+            Err(_) => Ok(RecallOutcome::Silent),
         }
     }
 
-    async fn answer(self: &Arc<Self>, Recall { mut directories, name }: Recall) -> RecallReply {
-        if !directories.iter().all(|uri| self.own.lock().contains(uri)) {
+    async fn answer(self: &Arc<Self>, Recall { mut directories, awaited }: Recall) -> RecallReply {
+        let Some(filesystem) = self.filesystem.get().and_then(Weak::upgrade) else {
             return RecallReply::Pending;
-        }
+        };
         directories.iter().for_each(|uri| self.suspend(uri));
-        let awaited = name.map_or_else(|| directories.clone(), |name| vec![name]);
-        let uploads = try_join_all(awaited.iter().map(|uri| self.wait_for(uri)));
-        match self.members.environment.clock.timeout(REPLY_WAIT_MAX, uploads).await {
-            Some(Ok(_)) => {
-                directories.retain(|uri| self.own.lock().close_if_drained(uri, self.members.now()));
-                RecallReply::Stored(directories)
+        let uploads = async {
+            match awaited {
+                Awaited::Entries => {
+                    try_join_all(directories.iter().map(|uri| self.wait_for(uri))).await.map(drop)
+                }
+                Awaited::Name(uri) => self.wait_for(&uri).await,
+                Awaited::Barrier(barrier) => filesystem.flush_for_peer(barrier).await,
             }
-            Some(Err(_)) => RecallReply::Failed,
+        };
+        match self.members.environment.clock.timeout(REPLY_WAIT_MAX, uploads).await {
+            Some(Ok(())) => {
+                directories.retain(|uri| self.own.lock().close_if_drained(uri, self.members.now()));
+                RecallReply::Stored(self.settled(directories).await)
+            }
+            Some(Err(error)) => RecallReply::Failed(error.to_string()),
             None => RecallReply::Pending,
         }
     }
@@ -274,7 +328,7 @@ impl QueueExchange {
         try_join_all(self.hosts().iter().map(|host| host.wait_for(uri))).await.map(drop)
     }
 
-    fn start_maintenance(self: &Arc<Self>, runtime: &runtime::Handle) {
+    pub(super) fn start_maintenance(self: &Arc<Self>, runtime: &runtime::Handle) {
         if !replace(&mut *self.is_maintained.lock(), true) {
             spawn_service_on(runtime, Arc::clone(self).maintain());
         }
@@ -284,12 +338,15 @@ impl QueueExchange {
     async fn maintain(self: Arc<Self>) {
         loop {
             let due = self.members.now() + ANNOUNCEMENT_INTERVAL;
+            self.withdraw_closed().await;
+            let turn = self.announcing_turn.lock().await;
             let directories = Vec::from_iter(self.own.lock().announced().cloned());
             if !directories.is_empty() {
                 self.announce(self.members.responding(), directories, false).await;
             }
+            drop(turn);
+            self.review_expired().await;
             self.members.sleep(due.saturating_sub(self.members.now())).await;
-            self.announced.write().expire(self.members.now());
             let recalled = self.own.lock().sweep(self.members.now());
             for uri in recalled {
                 TaskKind::Upload.spawn(Arc::clone(&self).drain(uri));
@@ -300,6 +357,10 @@ impl QueueExchange {
                 return;
             }
         }
+    }
+
+    pub(super) fn node(&self) -> u64 {
+        self.members.environment.host.node()
     }
 
     fn hosts(&self) -> Vec<Arc<dyn QueueHost>> {

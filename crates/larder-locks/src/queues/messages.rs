@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use larder_client::filesystem::PeerBarrier;
 use serde::{Deserialize, Serialize};
 
 /// How often a holder announces its directories again.
 pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an announcement counts. After that, the holder's queue counts as lost.
+/// How long an announcement holds up readers and writers. Barriers go on counting it.
 pub(super) const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(6);
 /// How long a holder writes through after a recall. By then its announcements have expired.
 pub(super) const SUSPENSION: Duration = Duration::from_secs(10);
@@ -17,7 +18,11 @@ pub(super) const SUSPENSION: Duration = Duration::from_secs(10);
 pub(super) enum QueueMessage {
     /// To all members. The reply is `null`.
     AnnounceDirectories(Announcement),
-    /// From a node that has just started. The reply has the directories of an announcement.
+    /// To all members: the store has all that was queued in these directories. The reply is `null`.
+    WithdrawDirectories(NodeDirectories),
+    /// To the holder of expired announcements. The reply lists those that it withdraws.
+    ReviewDirectories(Vec<String>),
+    /// From a node that has just started. The reply is a [`KnownDirectories`].
     ListQueues,
     /// To a holder. The reply is a [`RecallReply`].
     RecallDirectories(Recall),
@@ -36,17 +41,43 @@ pub(super) struct Announcement {
 pub(super) struct Recall {
     /// The announced directories in which the holder must stop queuing.
     pub(super) directories: Vec<String>,
-    /// The URI of the one name that the reply waits for. Otherwise it waits for all their entries.
-    pub(super) name: Option<String>,
+    pub(super) awaited: Awaited,
+}
+
+/// What the reply to a recall waits for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Awaited {
+    /// The queued changes of all entries of the directories.
+    Entries,
+    /// Those of the name with this URI.
+    Name(String),
+    Barrier(PeerBarrier),
+}
+
+/// The directories that one node has announced.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeDirectories {
+    pub(super) node: u64,
+    pub(super) directories: Vec<String>,
+}
+
+/// The announced directories that a node knows of.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct KnownDirectories {
+    /// Those in which it queues.
+    pub(super) own: Vec<String>,
+    /// Those of other nodes, which may be unable to answer for themselves.
+    pub(super) others: Vec<NodeDirectories>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum RecallReply {
-    /// The store has the changes. Lists the directories in which nothing is queued any more.
+    /// The store has the changes. Lists the directories that the holder withdraws.
     Stored(Vec<String>),
     /// They are on their way, or the holder has restarted and does not know of them yet.
     Pending,
-    /// The store has refused one.
-    Failed,
+    /// One has not reached the store, for this reason.
+    Failed(String),
 }

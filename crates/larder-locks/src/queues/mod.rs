@@ -9,11 +9,13 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `exchange` | sends and answers the messages |
+//! | `barriers` | takes barriers to the holders, and ends their announcements |
 //! | `own` | the directories in which this node queues, without I/O |
 //! | `announced` | those in which other nodes do, without I/O |
 //! | `messages` | the protocol and its times |
 
 mod announced;
+mod barriers;
 mod exchange;
 mod messages;
 mod own;

@@ -26,6 +26,8 @@ struct OwnDirectory {
     used: Duration,
     /// Until when it is not opened again.
     suspended_until: Duration,
+    /// Whether it is closed, and the other nodes have not been told.
+    needs_withdrawal: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,8 +84,26 @@ impl OwnDirectories {
         own.permit.clone()
     }
 
-    pub(super) fn contains(&self, directory: &str) -> bool {
-        self.0.contains_key(directory)
+    pub(super) fn is_closed(&self, directory: &str) -> bool {
+        self.0.get(directory).is_none_or(|it| it.phase == Phase::Closed)
+    }
+
+    /// Closes the directories in which nothing is queued, however recently they were used.
+    pub(super) fn close_idle(&mut self, now: Duration) {
+        for own in self.0.values_mut() {
+            if own.phase != Phase::Announcing && !own.permit.is_in_use() {
+                own.begin_draining();
+                own.close_if_drained(now);
+            }
+        }
+    }
+
+    /// Returns the directories that were closed since the last call.
+    pub(super) fn take_closed(&mut self) -> Vec<String> {
+        let closed = self.0.iter_mut().filter_map(|(directory, own)| {
+            std::mem::take(&mut own.needs_withdrawal).then(|| directory.clone())
+        });
+        closed.collect()
     }
 
     /// Stops queuing in `directory` for a while. Returns whether it must be drained now.
@@ -146,6 +166,7 @@ impl OwnDirectory {
         if self.phase == Phase::Draining && !self.permit.is_in_use() {
             self.phase = Phase::Closed;
             self.pin = None;
+            self.needs_withdrawal = true;
             self.used = now;
         }
         self.phase == Phase::Closed

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The barriers that wait for queued changes, and the limits of a queue.
+//! The waits for the queued changes in a scope, and the limits of a queue.
 //!
-//! A queued upload takes no lock but that of its draft. So a barrier may be passed under any other.
+//! A queued upload takes no lock but that of its draft. So a call may wait under any other.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,14 +39,9 @@ impl Staging {
         Box::pin(waiting(Wait::Store, queue.wait_for(&self.names.select(scope)))).await
     }
 
-    /// Fails once if a queued change at or below `top` has been given up.
+    /// Fails once if a change at or below `top` has been given up.
     pub fn report_losses(&self, top: &Path) -> Result<()> {
-        self.losses.report(top)
-    }
-
-    /// Returns whether a queued change has been given up, and no barrier has reported that yet.
-    pub fn has_losses(&self) -> bool {
-        !self.losses.is_empty()
+        self.losses.report(&self.filesystem.barrier_at(top)?)
     }
 
     /// Returns whether any change is queued on `mount`.
@@ -96,10 +91,5 @@ impl QueuedUploads for Drafts {
         let entries = self.select(scope).into_iter().filter_map(|it| it.queue_entries());
         ids.extend(entries.flat_map(|(_, ids)| ids));
         waiting(Wait::Store, queue.wait_for(&ids)).await
-    }
-
-    async fn flush(&self, top: &Path) -> Result<()> {
-        self.wait_for(UploadScope::Prefix(&top.mount, top.key.as_str())).await?;
-        self.staging.report_losses(top)
     }
 }

@@ -13,6 +13,9 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `barrier` | waiting for the queued files of a directory or a mount |
+//! | `unsaved`, `left` | what `fsync` and `larder flush` cover, with a running mount and without |
+//! | `discard` | what happens to the changes that wait for an upload which is given up |
+//! | `synced` | lets a queue survive a reboot |
 //! | `queued_draft` | how a draft enters, changes in and leaves its queue |
 //! | `queued_names` | new directories and removals, which are queued without a draft |
 //! | `name_table`, `name_record` | their state; their records on disk, and their requests |
@@ -20,9 +23,11 @@
 //! | `queues` | the queue of each mount |
 //! | `queue` | when each upload may start |
 //! | `times` | whether another client has written before a queued change, or after it |
-//! | `losses` | the queued changes that were given up, until a barrier has reported them |
+//! | `losses` | the changes that were given up, until a barrier has reported them |
 
 mod barrier;
+mod discard;
+mod left;
 mod losses;
 mod name_record;
 mod name_table;
@@ -31,8 +36,11 @@ mod queue;
 mod queued_draft;
 mod queued_names;
 mod queues;
+mod synced;
 mod times;
+mod unsaved;
 
+pub(crate) use left::left_names;
 pub(crate) use losses::{LOSS, Losses};
 pub use name_table::NameChange;
 pub(crate) use name_table::QueuedNames;
@@ -40,3 +48,4 @@ pub use order::{is_marker, is_table_commit};
 pub use queue::UploadTurn;
 pub(crate) use queue::{QueuePlace, QueuedClose};
 pub(crate) use queues::UploadQueues;
+pub(crate) use synced::adopt_synced_queue;

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The file extension of a record.
-const NAME_RECORD: &str = "name";
+pub(super) const NAME_RECORD: &str = "name";
 
 impl NameChange {
     /// Returns whether the change stays queued after `error`. A removal that the store denies is

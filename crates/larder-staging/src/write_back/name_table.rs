@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use larder_client::{
     UploadScope,
+    filesystem::Barrier,
     waiting::{WaitingFile, WaitingState},
 };
 use larder_core::{Attributes, Key, MountName, Path, UnixMillis, Validator};
@@ -84,6 +85,15 @@ impl QueuedNames {
             WaitingFile { path: Some(record.path.to_string()), why: failure.clone(), ..file }
         };
         self.0.read().values().map(report).collect()
+    }
+
+    /// Returns the queue entries of the changes that `barrier` covers, with their queues.
+    pub(super) fn covered_by(&self, barrier: &Barrier) -> Vec<(Arc<UploadQueue>, EntryId)> {
+        let names = self.0.read();
+        let is_covered =
+            |it: &&QueuedName| barrier.covers(&it.record.path, it.record.location.as_deref());
+        let covered = names.values().filter(is_covered);
+        covered.map(|it| (Arc::clone(&it.ticket.queue), it.ticket.id)).collect()
     }
 
     /// Returns the queue entries of the changes in `scope`.

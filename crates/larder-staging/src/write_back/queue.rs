@@ -106,6 +106,8 @@ struct Entry {
     bytes: u64,
     queued_at: Duration,
     demand: Demand,
+    /// Whether an upload that it had to follow was given up. Its turn then gives it up too.
+    is_cancelled: bool,
     /// The failure of its last turn.
     failure: Option<Failure>,
     /// How many of its ticket and its turn exist.
@@ -160,6 +162,7 @@ impl UploadQueue {
             bytes,
             queued_at: self.clock.elapsed(),
             demand: Demand::None,
+            is_cancelled: false,
             failure: None,
             holders: 1,
             wake: Arc::default(),
@@ -237,6 +240,22 @@ impl UploadQueue {
         Ok(())
     }
 
+    /// Cancels the entries that wait for `id`, and returns them.
+    pub(crate) fn cancel_followers(&self, id: EntryId) -> Vec<EntryId> {
+        let mut state = self.state.lock();
+        let Some(own) = state.entries.get(&id).map(|it| it.place.sequence) else {
+            return Vec::new();
+        };
+        let followers = state.followers.range((own, id)..).map(|(_, it)| *it);
+        let followers = Vec::from_iter(followers.filter(|it| *it != id));
+        for follower in &followers {
+            let entry = state.entry(*follower);
+            entry.is_cancelled = true;
+            entry.wake.notify_waiters();
+        }
+        followers
+    }
+
     /// Ends an entry, unless its ticket or its turn still exists.
     fn release(&self, id: EntryId) {
         let mut state = self.state.lock();
@@ -263,6 +282,10 @@ impl Ticket {
     /// Returns whether the entry must wait for an earlier one.
     pub(crate) fn is_blocked(&self) -> bool {
         self.queue.state.lock().is_blocked(self.id)
+    }
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.queue.state.lock().entry(self.id).is_cancelled
     }
 
     /// Returns whether the store has rejected the file, so that repeating its upload won't help.
@@ -319,6 +342,10 @@ impl Drop for Ticket {
 }
 
 impl UploadTurn {
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.queue.state.lock().entry(self.id).is_cancelled
+    }
+
     /// Ends the turn. If the upload of `path` has failed, the calls that wait for the upload fail
     /// too.
     pub fn finish(self, path: Path, uploaded: &Result<()>) {
@@ -384,9 +411,11 @@ impl QueueState {
     }
 
     fn is_blocked(&self, id: EntryId) -> bool {
-        let QueuePlace { sequence, is_ordered, is_removal, .. } = self.entries[&id].place;
-        (is_ordered && self.first() != Some(id))
-            || (is_removal && self.follows_upload((sequence, id)))
+        let entry = &self.entries[&id];
+        let QueuePlace { sequence, is_ordered, is_removal, .. } = entry.place;
+        let is_behind = (is_ordered && self.first() != Some(id))
+            || (is_removal && self.follows_upload((sequence, id)));
+        is_behind && !entry.is_cancelled
     }
 
     fn follows_upload(&self, key: (u64, EntryId)) -> bool {
@@ -407,7 +436,8 @@ impl QueueState {
 
     /// Ends the delay of these entries and of those that they wait for. Returns the counter.
     fn demand_all(&mut self, ids: &[EntryId]) -> u64 {
-        let places = ids.iter().filter_map(|id| Some(self.entries.get(id)?.place));
+        let entries = ids.iter().filter_map(|id| self.entries.get(id));
+        let places = entries.filter(|it| !it.is_cancelled).map(|it| it.place);
         let last = places.filter(|it| it.is_follower()).map(|it| it.sequence).max().unwrap_or(0);
         let earlier = self.all.iter().take_while(|(sequence, _)| *sequence < last);
         for id in Vec::from_iter(earlier.map(|(_, id)| *id).chain(ids.iter().copied())) {

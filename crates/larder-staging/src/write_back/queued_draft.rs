@@ -118,11 +118,11 @@ impl Draft {
         earlier.await.inspect_err(|_| self.lock().is_late = true)
     }
 
-    /// Returns whether the store knows nothing of the draft, and no queued marker stands for it.
+    /// Returns whether the store knows nothing of the draft, and no queued change waits for it.
     /// It can then be renamed or removed without a request. The caller holds the operation lock.
     pub fn is_local(&self) -> bool {
         let state = self.lock();
-        let is_free = |it: &QueuedClose| it.ticket.is_rejected() || !it.ticket.has_follower(&[]);
+        let is_free = |it: &QueuedClose| !it.ticket.has_follower(&[]);
         state.stored.is_none()
             && !state.is_stored_uncertain
             && !state.has_dropped_parts()
@@ -136,7 +136,7 @@ impl Draft {
         let state = self.lock();
         let is_untried = state.attempt.or(state.inherited_attempt).is_none() && !state.is_late;
         let is_free =
-            |it: &Ticket| it.is_rejected() || (is_untried && !it.has_follower(&successors));
+            |it: &Ticket| (is_untried || it.is_rejected()) && !it.has_follower(&successors);
         state.queued.first().is_none_or(|it| is_free(&it.ticket))
     }
 
@@ -180,13 +180,12 @@ impl Draft {
         is_newer
     }
 
-    /// Waits for `time` after a failed upload, or until somebody needs the queued draft. Returns
-    /// whether it is needed.
+    /// Waits for `time` after a failed upload, or until somebody needs the draft. Returns whether
+    /// it is needed.
     pub(crate) async fn back_off(&self, time: Duration) -> bool {
         let clock = self.staging.filesystem.clock();
         let Some((queue, ids)) = self.queue_entries() else {
-            clock.sleep(time).await;
-            return false;
+            return clock.timeout(time, self.wait_for_retry_demand()).await.is_some();
         };
         clock.timeout(time, queue.wait_for_demand(ids[0])).await.is_some()
     }
@@ -202,9 +201,6 @@ impl Draft {
     pub(crate) fn leave_queue_if_done(&self, state: &mut DraftState) {
         if !state.is_queued() {
             return;
-        }
-        if let (true, DataSource::Staged(staged)) = (state.phase.is_abandoned(), &state.source) {
-            self.staging.losses.record(&staged.path, &state.path);
         }
         let DraftState { queued, phase, bytes, metadata, .. } = state;
         queued

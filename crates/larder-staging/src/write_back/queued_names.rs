@@ -10,6 +10,7 @@ use larder_client::{Caller, QueuePermit, UploadScope};
 use larder_core::{Attributes, Error, Path, Result, TaskKind, UnixMillis, background::standby};
 
 use super::{
+    discard::FOLLOWS_LOST_UPLOAD,
     name_table::{NameChange, NameRecord, QueuedName},
     queue::{EntryId, QueuePlace},
 };
@@ -128,7 +129,11 @@ impl Staging {
                     self.losses.record(&file, &path);
                     remove(&file);
                 }
-                None => remove(&file),
+                None => {
+                    tracing::warn!("discarding a queued change whose record is unreadable");
+                    self.losses.record_unknown(&file);
+                    remove(&file);
+                }
             }
         }
         Ok(())
@@ -153,6 +158,9 @@ impl Staging {
         while let Some(turn) = queue.wait_for_turn(id).await
             && let Some((record, was_in_doubt)) = self.names.begin_attempt(&path, id)
         {
+            if turn.is_cancelled() {
+                return self.end_change(&path, &Err(Error::stale(FOLLOWS_LOST_UPLOAD)));
+            }
             let applied = self.apply(&record).await;
             let error = match applied {
                 Err(error) if record.change.is_retried_after(&error) => error,
@@ -174,7 +182,7 @@ impl Staging {
         let mut names = self.names.0.write();
         let Some(name) = names.remove(path) else { return };
         if let Err(error) = outcome {
-            tracing::warn!(%path, %error, "the store has rejected a queued change; discarding it");
+            tracing::warn!(%path, %error, "a queued change cannot be made; discarding it");
             self.losses.record(&name.file, path);
         }
         remove(&name.file);

@@ -18,6 +18,10 @@ impl UploadQueues {
         self.0.read().is_empty()
     }
 
+    pub(super) fn mounts(&self) -> Vec<MountName> {
+        self.0.read().keys().cloned().collect()
+    }
+
     pub(super) fn get(&self, mount: &MountName) -> Option<Arc<UploadQueue>> {
         self.0.read().get(mount).cloned()
     }

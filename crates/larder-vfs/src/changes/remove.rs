@@ -73,31 +73,44 @@ impl Vfs {
 
     async fn remove_claimed(&self, location: &EntryLocation<'_>) -> Result<()> {
         let _guard = self.handles.files.preserve_for_readers(location.file.clone()).await;
-        let draft = location.drafts.get(&location.file);
-        match &draft {
-            Some(draft) => {
-                self.versions.preserve_draft(draft).await?;
-                let _lock = self.names.lock_in_order(draft, || draft.is_local()).await?;
-                if draft.may_be_stored() {
-                    let removed = self.names.remove_once(&location.file).await;
-                    removed.inspect_err(|error| self.keep_aside_if_denied(draft, error))?;
-                }
-                self.context.begin_change();
-                location.drafts.remove(draft);
-                draft.detach();
-            }
-            None if self.namespace.native_symlink(&location.file).await.is_some() => {
-                self.context.begin_change();
-                self.namespace.entry_operation(&location.file, EntryOperation::RemoveLink).await?;
-            }
-            None if Box::pin(self.queue_file_removal(location)).await? => {}
-            None => {
-                self.names.wait_for_queue(&location.file).await?;
-                self.names.remove_once(&location.file).await?;
-            }
+        match location.drafts.get(&location.file) {
+            Some(draft) => Box::pin(self.remove_draft(location, &draft)).await?,
+            None => self.remove_stored(location).await?,
         }
         self.renames.detach_file(&location.file);
         self.names.directories.on_removed(&location.directory);
+        Ok(())
+    }
+
+    async fn remove_draft(&self, location: &EntryLocation<'_>, draft: &Arc<Draft>) -> Result<()> {
+        self.versions.preserve_draft(draft).await?;
+        // Waiting for the queue would mean waiting for this very upload.
+        let is_rejected = !draft.is_local() && draft.is_rejected().await;
+        let lock = self.names.lock_in_order(draft, || is_rejected || draft.is_local()).await?;
+        if is_rejected {
+            draft.give_up_followers().await?;
+        }
+        // The removal of a stored file must still follow the other uploads.
+        let leaves_base = is_rejected && draft.has_base();
+        if draft.may_be_stored() && !leaves_base {
+            let removed = self.names.remove_once(&location.file).await;
+            removed.inspect_err(|error| self.keep_aside_if_denied(draft, error))?;
+        }
+        self.context.begin_change();
+        location.drafts.remove(draft);
+        draft.detach();
+        drop(lock);
+        if leaves_base { self.remove_stored(location).await } else { Ok(()) }
+    }
+
+    async fn remove_stored(&self, location: &EntryLocation<'_>) -> Result<()> {
+        if self.namespace.native_symlink(&location.file).await.is_some() {
+            self.context.begin_change();
+            self.namespace.entry_operation(&location.file, EntryOperation::RemoveLink).await?;
+        } else if !Box::pin(self.queue_file_removal(location)).await? {
+            self.names.wait_for_queue(&location.file).await?;
+            self.names.remove_once(&location.file).await?;
+        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use larder_client::{QueuePermit, QueuedUploads, UploadScope, directory_part};
-use larder_core::{Fence, Path, Result};
+use larder_core::{Fence, Key, Path, Result};
 use larder_staging::{Draft, is_marker, is_table_commit};
 use tokio::sync::MutexGuard;
 
@@ -53,9 +53,11 @@ impl Names {
         self.namespace.filesystem.recall(own, scope).await
     }
 
-    /// Like [`Self::recall`], for all that is below `directory`.
+    /// Like [`Self::recall`], for all that is below `directory`, which is about to be renamed or
+    /// marked as complete. So this also fails if a silent node has a queue there.
     pub(crate) async fn recall_below(&self, directory: &Path) -> Result<()> {
-        self.recall(UploadScope::Prefix(&directory.mount, directory.key.as_str())).await
+        let own = self.drafts.as_deref().map(|it| it as &dyn QueuedUploads);
+        self.namespace.filesystem.recall_complete(own, directory).await
     }
 
     /// If `file` is a marker, waits for what other mounts have queued in and below its directory.
@@ -64,7 +66,7 @@ impl Names {
         if !is_marker(key, length) {
             return Ok(());
         }
-        self.recall(UploadScope::Prefix(&file.mount, directory_part(key))).await
+        self.recall_below(&Path::new(file.mount.clone(), Key::new(directory_part(key))?)).await
     }
 
     /// Waits for the queued removal or creation of a name that is about to be used.

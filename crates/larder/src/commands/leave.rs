@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder leave`: polls the node's handover progress until it is complete, and then waits until
-//! the server has exited.
+//! the server has exited. Like `larder stop`, it fails if the stores lack anything.
 
 use std::{path::Path, time::Duration};
 
@@ -10,7 +10,7 @@ use larder_core::{ByteSize, Clock};
 
 use super::{server, stop};
 use crate::{
-    exit::CliResult,
+    exit::{CliError, CliResult},
     output::{self, BestEffortOutput, Format},
 };
 
@@ -23,6 +23,10 @@ const EXIT_WAIT_MAX: Duration = Duration::from_secs(600);
 pub(super) async fn run(state: &Path, format: Format) -> CliResult {
     // The first process of a container ends this command with it, as in a `preStop` hook.
     let pid = ControlClient::connect(state).await?.pid().filter(|pid| *pid != 1);
+    // The barriers of the other nodes no longer wait for a node that has left.
+    stop::flush(state).await.map_err(|error| {
+        CliError::new(error.exit, format!("{}; the node has not left", error.message))
+    })?;
     let clock = Clock::system();
     let mut last_printed = Duration::ZERO;
     let mut printer = BestEffortOutput::default();
@@ -50,6 +54,9 @@ pub(super) async fn run(state: &Path, format: Format) -> CliResult {
         if report.done {
             if let Some(pid) = pid.filter(|_| !report.alone) {
                 stop::wait_for_exit(pid, EXIT_WAIT_MAX).await;
+                stop::check_all_stored(state)?;
+            } else if !report.alone {
+                stop::check_nothing_lost(state)?;
             }
             return printer.finish();
         }

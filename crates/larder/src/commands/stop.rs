@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder stop`: uploads what is queued, ends the server, and waits until it has exited.
+//! `larder stop`: uploads what is queued, ends the server, and waits until it has exited. It fails
+//! afterwards if the state directory has anything that the stores lack, so that no script removes it.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -7,15 +8,16 @@ use larder_client::waiting::WaitingState;
 use larder_control::{ControlClient, ControlError};
 use larder_core::{Clock, ErrorKind};
 use larder_keeper::KeeperLink;
+use larder_staging::StagingBacklog;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{failed_uploads::shell_quote, server};
+use super::{failed_uploads::{self, shell_quote}, server};
 use crate::{
     exit::{CliError, CliResult, Exit},
     machine::is_alive,
     output,
     server_arguments::StopArgs,
-    state::{STAGING, StateDirectory},
+    state::{STAGING, StateDirectory, UPLOADS},
     up,
 };
 
@@ -53,7 +55,30 @@ pub(super) async fn run(state: &Path, arguments: &StopArgs) -> CliResult {
         }
         clock.sleep(INTERVAL).await;
     }
+    match check_all_stored(state) {
+        Err(error) if arguments.force => output::warning(error.message),
+        checked => checked?,
+    }
     Ok(())
+}
+
+/// Fails if a server that has exited has left changes that the stores lack.
+pub(super) fn check_all_stored(state: &Path) -> CliResult {
+    let left = backlog(state).check_nothing_left().map_err(CliError::from);
+    let checked = left.and_then(|()| check_nothing_lost(state));
+    checked.map_err(|it| CliError::new(it.exit, format!("Larder has stopped, but {}", it.message)))
+}
+
+/// Fails for as long as a file is set aside, and once for any other change that was given up.
+pub(super) fn check_nothing_lost(state: &Path) -> CliResult {
+    let dropped = backlog(state).report_dropped_changes().err().map(|it| it.to_string());
+    let kept = failed_uploads::list(state);
+    let problems = Vec::from_iter(failed_uploads::messages(&kept).chain(dropped));
+    if problems.is_empty() { Ok(()) } else { Err(CliError::failed(problems.join("\n"))) }
+}
+
+fn backlog(state: &Path) -> StagingBacklog {
+    StagingBacklog::new(state.join(STAGING), state.join(UPLOADS))
 }
 
 /// Waits until the stores have every file that programs have written on the mount.
@@ -74,28 +99,20 @@ async fn save_files(state: &Path) -> CliResult {
                     None => CliError::new(Exit::InUse, format!("a program is writing {path}")),
                 });
             }
-            None if files.iter().all(|it| it.state != WaitingState::Sending) => {
-                warn_of_kept_files(waiting.kept.count, state);
-                return Ok(());
-            }
+            None if files.iter().all(|it| it.state != WaitingState::Sending) => return Ok(()),
             Some(_) | None => clock.sleep(INTERVAL * 5).await,
         }
     }
 }
 
-fn warn_of_kept_files(count: u64, state: &Path) {
-    if count > 0 {
-        output::warning(format!(
-            "{} set aside instead of being uploaded; see {}",
-            super::display::count(count, "file"),
-            state.join(STAGING).display()
-        ));
-    }
-}
-
-/// Waits for the files that write-back has queued. Releases up to 0.4.0 have none.
+/// Waits for the files that programs have closed. [`check_nothing_lost`] covers the lost ones.
 pub(super) async fn flush(state: &Path) -> CliResult {
-    match server::post_long_running(state, "/v1/flush", &serde_json::json!({})).await {
+    let post = async |body| server::post_long_running(state, "/v1/flush", &body).await;
+    match post(serde_json::json!({ "before_stop": true })).await {
+        // A new binary must be able to stop the server that it replaces.
+        Err(ControlError::Error(error)) if error.kind() == ErrorKind::Invalid => {
+            Ok(post(serde_json::json!({})).await?)
+        }
         Err(ControlError::Error(error)) if error.kind() == ErrorKind::NotFound => Ok(()),
         other => Ok(other?),
     }

@@ -1,24 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The helper of umount(8): uploads what write-back has queued, and then unmounts.
+//! The helper of umount(8): uploads what write-back has queued, and then unmounts. Like `larder
+//! stop`, it fails afterwards while a file is set aside.
 
 use std::{ffi::OsString, os::unix::process::CommandExt, path::Path, process::Command};
 
-use super::{block_on, stop::flush};
+use super::{block_on, stop::{check_nothing_lost, flush}};
 use crate::{
     exit::{CliError, CliResult, Exit},
     standalone::state_of_mounted,
 };
 
-/// Runs with the `arguments` `DIR [-flnrv] [-t TYPE]`. Returns only if it fails.
+/// Runs with the `arguments` `DIR [-flnrv] [-t TYPE]`.
 pub(crate) fn run(arguments: &[OsString]) -> CliResult {
     let is_urgent = arguments.iter().any(|it| it == "-l" || it == "-f");
     let state = arguments.first().and_then(|it| state_of_mounted(it.as_ref()));
-    if let Some(state) = state.filter(|_| !is_urgent) {
-        upload_queue(&state)?;
+    let mut umount = Command::new("umount");
+    umount.arg("--internal-only").args(arguments.iter().take_while(|it| *it != "-t"));
+    let failed = |error| CliError::failed(format!("failed to run umount: {error}"));
+    let Some(state) = state.filter(|_| !is_urgent) else { return Err(failed(umount.exec())) };
+    upload_queue(&state)?;
+    // umount prints its own error.
+    if !umount.status().map_err(failed)?.success() {
+        return Err(CliError::silent(Exit::Failed));
     }
-    let options = arguments.iter().take_while(|it| *it != "-t");
-    let error = Command::new("umount").arg("--internal-only").args(options).exec();
-    Err(CliError::failed(format!("failed to run umount: {error}")))
+    check_nothing_lost(&state)
+        .map_err(|it| CliError::new(it.exit, format!("it is unmounted, but {}", it.message)))
 }
 
 /// Waits until the store has the queued files. Succeeds for a mount that no server can take over,

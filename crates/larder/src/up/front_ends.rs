@@ -103,9 +103,10 @@ impl FrontEnds {
         let adoption = components.purge_targets.adoption.lock().await;
         let waiting = Arc::new(StagingBacklog::new(state.path(STAGING), state.path(UPLOADS)));
         let keeps_mount = takeover.keeps_mount;
-        let write_back = WriteBack::new(config, &components)?;
+        let write_back = WriteBack::new(config, state, &components, &waiting)?;
         let settings = fuse_settings(effective, state, &components, Arc::clone(&write_back));
         let fuse = mount_fuse(config, settings, &components, waiting.clone(), takeover).await?;
+        write_back.barriers.on_mounted(&components);
         let control = control.with_volumes(volumes(config, &components, fuse.as_ref())?);
         let hook = restarter.into_hook(fuse.as_ref().map(KeptMount::continuity));
         let control = control.with_restart(hook);
@@ -188,9 +189,9 @@ impl FrontEnds {
 
     /// Stops queuing uploads, and waits for the queued uploads. The wait has no time limit, but
     /// ends when an upload fails.
-    pub(super) async fn end_write_back(&self, filesystem: &Filesystem) -> CliResult {
+    pub(super) async fn end_write_back(&self) -> CliResult {
         self.write_back.stop();
-        filesystem.flush_all().await.map_err(|error| {
+        self.write_back.barriers.pass_last().await.map_err(|error| {
             CliError::failed(format!("not all files have reached the store: {error}"))
         })
     }

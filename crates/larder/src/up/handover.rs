@@ -39,7 +39,7 @@ pub(super) async fn hand_over(
             () = async {
                 // Nobody has promised that a successor will come.
                 if ending == Ending::KeepMount
-                    && let Err(failure) = front_ends.end_write_back(&components.filesystem).await
+                    && let Err(failure) = front_ends.end_write_back().await
                 {
                     tracing::warn!("{}", failure.message);
                 }

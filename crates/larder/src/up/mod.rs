@@ -421,7 +421,7 @@ async fn stop(
     tracing::info!("stopping");
     let second_signal = || CliError::failed("received a second signal; exiting immediately");
     let flushed = tokio::select! {
-        flushed = front_ends.end_write_back(&components.filesystem) => flushed,
+        flushed = front_ends.end_write_back() => flushed,
         () = signals.next() => return Err(second_signal()),
     };
     let stopped = async {

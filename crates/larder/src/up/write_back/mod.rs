@@ -1,5 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Where the configuration or a rule chooses write-back, and whether the stores allow it.
+//! `barriers` waits for the queues, and `peer_queues` remembers those of other nodes.
+
+mod barriers;
+mod peer_queues;
 
 use std::{
     collections::HashSet,
@@ -13,16 +17,19 @@ use larder_async_trait::async_trait;
 use larder_client::Filesystem;
 use larder_core::{Error, MountName, Path, Result, StoreKind};
 use larder_fuse::WriteBackPolicy;
+use larder_staging::StagingBacklog;
 use larder_ufs::mount::PreconditionKind;
 use larder_worker::Worker;
 use parking_lot::Mutex;
 
+use self::barriers::Barriers;
 use super::components::ServerComponents;
-use crate::config::Config;
+use crate::{config::Config, state::StateDirectory};
 
-/// The write-back settings of a running server.
+/// The write-back settings of a running server, and its barriers.
 #[derive(Debug)]
 pub(super) struct WriteBack {
+    pub(super) barriers: Barriers,
     directories: Vec<Path>,
     worker: Arc<Worker>,
     filesystem: Arc<Filesystem>,
@@ -51,13 +58,15 @@ pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
 }
 
 impl WriteBack {
-    pub(super) fn new(config: &Config, components: &ServerComponents) -> Result<Arc<Self>> {
+    /// Call this before anything is mounted.
+    pub(super) fn new(config: &Config, state: &StateDirectory, components: &ServerComponents, backlog: &Arc<StagingBacklog>) -> Result<Arc<Self>> {
         let ServerComponents { worker, filesystem, .. } = components;
         let directories = directories(config)?;
         for path in directories.iter().filter(|it| !filesystem.is_writable(&it.mount)) {
             tracing::warn!(%path, "write-back has no effect until a writable mount has this name");
         }
         Ok(Arc::new(Self {
+            barriers: Barriers::connect(state, components, Arc::clone(backlog)),
             directories,
             worker: Arc::clone(worker),
             filesystem: Arc::clone(filesystem),

@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a barrier covers on a running FUSE mount: its queued changes, its closed files that the
+//! store lacks, and its losses.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use larder_async_trait::async_trait;
+use larder_client::filesystem::{Barrier, StrandedChange, UnsavedChanges};
+use larder_core::{
+    Result,
+    request::{Wait, waiting},
+};
+
+use super::queue::{EntryId, UploadQueue};
+use crate::drafts::Drafts;
+
+#[async_trait]
+impl UnsavedChanges for Drafts {
+    async fn wait_until_stored(&self, barrier: &Barrier) -> Result<()> {
+        let mut drafts = self.all();
+        drafts.retain(|it| barrier.covers(&it.path(), it.location.as_deref()));
+        let mut entries = self.staging.names.covered_by(barrier);
+        for (queue, ids) in drafts.iter().filter_map(|it| it.queue_entries()) {
+            entries.extend(ids.into_iter().map(|id| (Arc::clone(&queue), id)));
+        }
+        let queues = group_by_queue(entries);
+        let queued = join_all(queues.iter().map(|(queue, ids)| queue.wait_for(ids)));
+        waiting(Wait::Store, queued).await.into_iter().collect::<Result<()>>()?;
+        drafts.retain(|it| barrier.kind.awaits_closed_files() && it.lock().is_overdue_or_closed());
+        let closed = join_all(drafts.iter().map(|it| it.wait_until_saved()));
+        waiting(Wait::Store, closed).await.into_iter().collect()
+    }
+
+    async fn report_losses(&self, barrier: &Barrier) -> Result<()> {
+        self.staging.losses.report(barrier)
+    }
+
+    async fn stranded(&self) -> Result<Vec<StrandedChange>> {
+        let mut paths = self.staging.losses.paths();
+        if self.staging.queues.mounts().iter().any(|it| {
+            self.staging.filesystem.mount(it).is_err() && self.staging.has_queued_files(it)
+        }) {
+            paths.push(None);
+        }
+        Ok(paths.into_iter().map(|path| StrandedChange { path }).collect())
+    }
+}
+
+fn group_by_queue(
+    entries: Vec<(Arc<UploadQueue>, EntryId)>,
+) -> Vec<(Arc<UploadQueue>, Vec<EntryId>)> {
+    let mut groups = Vec::<(Arc<UploadQueue>, Vec<EntryId>)>::new();
+    for (queue, id) in entries {
+        match groups.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &queue)) {
+            Some((_, ids)) => ids.push(id),
+            None => groups.push((queue, vec![id])),
+        }
+    }
+    groups
+}
