@@ -14,27 +14,27 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
-    Grant,
+    Change, Grant,
     message::{ListRequest, ListStart},
     write::{CopyRequest, Precondition, Receipt},
 };
 use larder_core::{
-    Attribute, Attributes, ErrorKind, FileStatus, Key, Path, Result, RetryPolicy, Validator,
-    attribute,
+    ErrorKind, FileStatus, Key, Path, Result, RetryPolicy, TaskKind, Validator, background::standby,
 };
 
 use crate::{
     Cancellation,
     journal::{DirectoryRename, RenameJournal},
     lineage::{Lineage, Succession},
+    save::BACKGROUND_BACKOFF,
     staging::Staging,
 };
 
 /// Maximum concurrent copies or removals.
 const CONCURRENCY: usize = 16;
-/// The most files that one rename copies. The kernel locks the parent directory meanwhile, and this
-/// many take about 100 seconds in a cloud.
-const FILES_MAX: usize = 20_000;
+/// The most files that one rename copies. Their receipts are held in memory, and this many take
+/// almost the ten minutes for which the changes below the directory wait.
+pub const RENAME_FILES_MAX: usize = 100_000;
 /// Keys per list request.
 const PAGE: u32 = 1_000;
 /// Maximum directory nesting depth.
@@ -99,18 +99,13 @@ impl Staging {
     ) -> Result<Option<HashMap<Key, Receipt>>> {
         copied.iter().for_each(|(key, receipt)| journal.add_receipt(key, receipt, self.now()));
         for _ in 0..ROUNDS_MAX {
-            let max = if copied.is_empty() { FILES_MAX } else { usize::MAX };
-            let mut files = self.list_beyond(caller, &rename.from, max).await?;
-            let mut new = Vec::new();
+            let max = if copied.is_empty() { RENAME_FILES_MAX } else { usize::MAX };
+            let files = self.list_beyond(caller, &rename.from, max).await?;
             if files.len() > max {
-                if !self.is_protected(caller, &rename.from, &files).await? {
-                    let loss = "a program that copies them drops tags, ACLs and user metadata";
-                    tracing::warn!(from = %rename.from, "too many files to rename; {loss}");
-                    journal.remove();
-                    return Ok(None);
-                }
-                files = self.files_below(caller, &rename.from).await?;
+                journal.remove();
+                return Ok(None);
             }
+            let mut new = Vec::new();
             for (name, status) in files {
                 let from = below(&rename.from, &name)?;
                 let earlier = copied.get(&from.key);
@@ -242,7 +237,8 @@ impl Staging {
     /// Finishes a rename by removing the originals or, if copying did not complete, rolls it back
     /// by removing the copies. Files that other writers have changed or added stay.
     ///
-    /// Fails if the store fails. The next start retries.
+    /// Fails if the store fails. The journal then stays, for [`Staging::finish_rename_later`] or
+    /// the next start.
     pub async fn finish_rename(
         &self,
         caller: &Grant,
@@ -270,6 +266,43 @@ impl Staging {
         self.remove_markers(caller, removed, kept).await?;
         journal.remove();
         Ok(())
+    }
+
+    /// Like [`Staging::finish_rename`], under a claim of its own and with Larder's rights.
+    pub(crate) async fn claim_and_finish_rename(
+        &self,
+        journal: &RenameJournal,
+        rename: &DirectoryRename,
+    ) -> Result<()> {
+        let DirectoryRename { from, to, .. } = rename;
+        let claim = self.filesystem.claim(Change::MoveDirectory { from, to }).await?;
+        claim.scope(self.finish_rename(&Grant::internal(), journal, rename)).await?;
+        let result = if rename.is_copied { "completed" } else { "undone" };
+        tracing::info!(%from, %to, result, "recovered an interrupted directory rename");
+        Ok(())
+    }
+
+    /// Finishes a rename that an outage has interrupted, as soon as the store is back.
+    pub fn finish_rename_later(self: &Arc<Self>, journal: RenameJournal, rename: DirectoryRename) {
+        let staging = Arc::clone(self);
+        TaskKind::Recovery.spawn_on(&self.runtime, async move {
+            let DirectoryRename { from, to, location, .. } = &rename;
+            for failures in 0.. {
+                let delay = BACKGROUND_BACKOFF.base_delay(failures);
+                standby(staging.filesystem.clock().sleep(delay)).await;
+                let is_relocated = location.is_some() && *location != staging.location_of(from);
+                if is_relocated || journal.touched().is_none() {
+                    return;
+                }
+                let Err(error) = staging.claim_and_finish_rename(&journal, &rename).await else {
+                    return;
+                };
+                tracing::warn!(%from, %to, %error, "a renamed directory still has both names");
+                if !error.is_transient() {
+                    return;
+                }
+            }
+        });
     }
 
     /// Removes the markers below `directory` of the directories that `kept` has too. A store with
@@ -383,20 +416,6 @@ impl Staging {
             }
             compared => compared,
         }
-    }
-
-    /// Returns whether a sample of `files` has a KMS key or a lock, which `mv` would drop.
-    async fn is_protected(&self, caller: &Grant, from: &Path, files: &Listing) -> Result<bool> {
-        let protects = |it: &Attributes| {
-            it.encryption() == attribute::Encryption::ManagedKey || it.has(Attribute::Lock)
-        };
-        for name in files.keys().step_by(FILES_MAX / 32) {
-            let status = self.current_status(caller, &below(from, name)?).await?;
-            if status.and_then(|it| it.attributes).is_some_and(|it| protects(&it)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     async fn files_below(&self, caller: &Grant, directory: &Path) -> Result<Listing> {

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Caller, Change, Grant};
+use larder_client::Caller;
 use larder_core::{Path, PosixMetadata, Result, TaskKind, Version};
 
 use crate::{
@@ -242,28 +242,17 @@ impl Recovery {
     /// Finishes or rolls back the interrupted directory renames.
     pub async fn finish_renames(&mut self, drafts: &Drafts) {
         for (journal, rename) in self.unfinished.drain(..) {
-            let from = &rename.from;
-            let to = &rename.to;
-            let finish = async {
-                let staging = &drafts.staging;
-                let grant = Grant::internal();
-                let lock = staging.filesystem.claim(Change::MoveDirectory { from, to }).await?;
-                lock.scope(staging.finish_rename(&grant, &journal, &rename)).await
+            let Err(error) = drafts.staging.claim_and_finish_rename(&journal, &rename).await else {
+                continue;
             };
-            match finish.await {
-                Ok(()) => {
-                    let result = if rename.is_copied { "completed" } else { "undone" };
-                    tracing::info!(%from, %to, result, "recovered an interrupted directory rename");
-                }
-                Err(error) => {
-                    tracing::warn!(
-                        %from,
-                        %to,
-                        %error,
-                        "failed to recover an interrupted directory rename; files remain under \
-                         both names"
-                    );
-                }
+            tracing::warn!(
+                from = %rename.from,
+                to = %rename.to,
+                %error,
+                "failed to recover an interrupted directory rename; files remain under both names"
+            );
+            if error.is_transient() {
+                drafts.staging.finish_rename_later(journal, rename);
             }
         }
     }

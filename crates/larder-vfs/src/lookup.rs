@@ -66,11 +66,7 @@ impl Vfs {
 
     /// Returns whether a lookup of `name` waits for a rename, which may outlast its timeout.
     pub fn awaits_rename(&self, name: &EntryName) -> bool {
-        self.coordinator.follows_renames()
-            && self
-                .names
-                .rename_locks
-                .excludes_read(|| Vec::from_iter(self.names.entry_lock_path(name)))
+        self.names.rename_locks.excludes_read(|| Vec::from_iter(self.names.entry_lock_path(name)))
     }
 
     /// Has the waits of the current request count for its caller, as those of a read do.

@@ -57,7 +57,7 @@ struct Lock {
     paths: Vec<Path>,
     /// The old name, once a rename has only its removal left to do.
     vacated: Option<Path>,
-    /// The new name, while another node copies files there. Reads wait for that too.
+    /// The new name, while files are copied there or removed again. Reads wait for that too.
     filling: Option<Path>,
 }
 

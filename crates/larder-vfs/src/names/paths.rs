@@ -18,17 +18,17 @@ impl Names {
         Some(self.rename_locks.enter(intent, || inodes.iter().filter_map(path).collect()).await)
     }
 
-    /// Like [`Self::lock_paths`], for an entry. Another node's rename does not lock its parent.
+    /// Like [`Self::lock_paths`], for an entry. The kernel does not lock the parent for the rename
+    /// of another node, or of a program that was killed.
     pub(crate) async fn lock_entry(&self, intent: Intent, name: &EntryName) -> Option<LockGuard> {
         self.drafts.as_ref()?;
         Some(self.rename_locks.enter(intent, || Vec::from_iter(self.entry_lock_path(name))).await)
     }
 
-    /// Returns the path at which an entry is locked: in a cluster its own, as a directory.
+    /// Returns the path at which an entry is locked: its own, as a directory.
     pub(crate) fn entry_lock_path(&self, name: &EntryName) -> Option<Path> {
         let parent = self.inodes.get(name.parent)?.path()?;
-        let entry = self.coordinator.follows_renames().then(|| format!("{}/", name.name.display()));
-        entry.and_then(|it| child_path(&parent, &it).ok()).or(Some(parent))
+        Some(child_path(&parent, &format!("{}/", name.name.display())).unwrap_or(parent))
     }
 
     /// Runs `change` while no directory rename can change the path of `draft`.

@@ -1,5 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Renames directories, including the drafts and inodes below them.
+//!
+//! A rename by copies ends at one name. If it fails or its program is killed before all files are
+//! copied, the copies are removed. From then on it is completed, whatever happens to the program.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -10,14 +13,16 @@ use larder_client::{
     write::{Precondition, Receipt},
 };
 use larder_core::{Error, ErrorKind, Key, Path, Result};
-use larder_staging::{DirectoryCopy, DirectoryRename, RenameJournal, name_conflict};
+use larder_staging::{
+    DirectoryCopy, DirectoryRename, RENAME_FILES_MAX, RenameJournal, name_conflict,
+};
 
 use super::state::{CONCURRENCY, Renames};
 use crate::{
     coordinator::Change,
     directories::first_two,
     inodes::parent_directory,
-    refusal::cross_device,
+    refusal::{Refusal, cross_device},
     rename_locks::{Intent, is_at_or_below},
     request::{current_cancellation, current_grant},
     saves::SaveReason,
@@ -34,7 +39,7 @@ impl Renames {
         let location = Some(self.namespace.filesystem.mount(&from.mount)?.location_id());
         let mut rename =
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
-        let _changes = self.names.rename_locks.exclude(&rename, Intent::Change).await;
+        let changes = self.names.rename_locks.exclude(&rename, Intent::Change).await;
         self.names.wait_for_queue(from).await?;
         self.names.recall_below(from).await?;
         self.names.recall_below(to).await?;
@@ -77,15 +82,32 @@ impl Renames {
             return Ok(());
         }
         let journal = drafts.staging.journal_rename(&rename)?;
-        let copied =
-            lock.scope(Box::pin(self.copy_and_switch(&journal, &mut rename, replaced))).await?;
+        // The kernel unlocks the parent when the program is killed. The next `mv` must not find the
+        // partial copy, or it would move the directory into that.
+        changes.begin_filling(to.clone());
+        let moved = Box::pin(self.move_by_copies(lock, &journal, &mut rename, replaced)).await;
+        if moved.as_ref().is_err_and(Error::is_transient) {
+            drafts.staging.finish_rename_later(journal, rename);
+        }
+        moved
+    }
+
+    async fn move_by_copies(
+        self: &Arc<Self>,
+        lock: MoveGuard,
+        journal: &RenameJournal,
+        rename: &mut DirectoryRename,
+        replaced: HashMap<Key, Receipt>,
+    ) -> Result<()> {
+        let copied = lock.scope(Box::pin(self.copy_and_switch(journal, rename, replaced))).await?;
+        let DirectoryRename { from, to, .. } = &*rename;
         let copies =
             Vec::from_iter(copied.values().map(|it| (&it.source.version, &it.copy.version)));
         let _switch = lock.scope(self.announce((from, to), Some(&copies))).await;
         let removed = Box::pin(async {
             match lock.has_lapsed() && !copied.is_empty() {
-                true => self.finish_lapsed(lock, (&journal, &rename), &copied).await,
-                false => self.remove_originals(lock, &journal, &rename).await,
+                true => self.finish_lapsed(lock, (journal, rename), &copied).await,
+                false => self.remove_originals(lock, journal, rename).await,
             }
         })
         .await;
@@ -132,32 +154,34 @@ impl Renames {
         let from = &rename.from.clone();
         let check =
             |files: Vec<Path>| async move { self.locks.check_not_locked(from, &files).await };
-        // After an early reply the kernel keeps the old name, so the originals stay. The copies
-        // stay too, because the user may already rely on them.
         let cancellation = current_cancellation();
         let copy = DirectoryCopy { journal, rename, copied: replaced };
-        let copied = staging.copy_all(grant, copy, &cancellation, check).await;
-        cancellation.run(|| Ok(())).inspect_err(|_| journal.remove())?;
+        let copied = match staging.copy_all(grant, copy, &cancellation, check).await {
+            Ok(None) => return Err(too_many_files(from)),
+            Ok(Some(copied))
+                if copied.is_empty() && !self.versions.has_local_entries(from).await? =>
+            {
+                // Another node has renamed or removed the directory since its lookup.
+                Err(Error::not_found(format!("{from} no longer exists")))
+            }
+            // A killed program has been told that the rename failed, so the kernel keeps the old
+            // name.
+            Ok(Some(copied)) => cancellation.commit().map(|()| copied),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                Err(Error::not_empty(error.message()))
+            }
+            Err(error) => Err(error),
+        };
         let copied = match copied {
-            // After `EXDEV`, `mv` goes on file by file.
-            Ok(copied) => copied.ok_or_else(cross_device)?,
+            Ok(copied) => copied,
             Err(error) => {
-                staging.finish_rename(grant, journal, rename).await?;
-                return Err(match error.kind() {
-                    ErrorKind::AlreadyExists => Error::not_empty(error.message()),
-                    _ => error,
-                });
+                return staging.finish_rename(grant, journal, rename).await.and(Err(error));
             }
         };
-        // Another node has renamed or removed the directory since its lookup.
-        if copied.is_empty() && !self.versions.has_local_entries(&rename.from).await? {
-            staging.finish_rename(grant, journal, rename).await?;
-            return Err(Error::not_found(format!("{} no longer exists", rename.from)));
-        }
-        cancellation.commit().inspect_err(|_| journal.remove())?;
         rename.is_copied = true;
         journal.put(rename)?;
         let _reads = self.names.rename_locks.exclude(rename, Intent::Read).await;
+        self.names.rename_locks.end_filling(&rename.to);
         self.switch_to_copies((journal, rename), &copied).await?;
         Ok(copied)
     }
@@ -212,4 +236,15 @@ impl Renames {
         let guard = self.coordinator.claim(Change::MoveDirectory { from, to }).await?;
         Ok(guard.unwrap_or_else(|| MoveGuard::new(())))
     }
+}
+
+/// Returns the error for a directory that is too large to rename. It must not be `EXDEV`, after
+/// which `mv` would copy the files itself and drop their tags, ACLs and user metadata.
+fn too_many_files(directory: &Path) -> Error {
+    let message = format!(
+        "cannot rename {directory} on the mount: it has more than {RENAME_FILES_MAX} objects; use \
+         `larder mv -r`"
+    );
+    tracing::warn!("{message}");
+    Refusal::TooLarge.error(message)
 }
