@@ -28,7 +28,7 @@ use crate::{
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging},
-    streaming::Streaming,
+    streaming::{LastWrite, Streaming},
     write_back::QueuedClose,
     writer::user_of,
 };
@@ -150,6 +150,7 @@ pub(crate) struct DraftState {
     /// The byte range of the staged file that the upload in progress has not read yet.
     pub(crate) sending: Range<u64>,
     pub(crate) streaming: Streaming,
+    pub(crate) last_write: Option<LastWrite>,
     pub(crate) progress: UploadProgress,
     pub(crate) rewrite: RewriteMarks,
     pub(crate) edits: EditLog,
@@ -248,6 +249,7 @@ impl Draft {
             recorded: None,
             sending: 0..0,
             streaming: Streaming::default(),
+            last_write: None,
             progress: UploadProgress::since(staging.now()),
             rewrite: RewriteMarks::default(),
             refusal: None,

@@ -31,7 +31,8 @@
 //! `backing` lets a draft use the file that the kernel is reading directly.
 //! An upload records its `lineage`, so that another node can `rebase` its draft on it, and
 //! `merge` the `change_set` that it has not saved yet.
-//! `metadata_limit` leaves such records out where they don't fit.
+//! `metadata_limit` leaves such records out where they don't fit. A `metadata_change` that fails is
+//! undone.
 //! With `write_back`, a close only queues its draft.
 //!
 //! A mount can outlive its process. [`mount_journal`] holds the state that the next process needs,
@@ -64,6 +65,7 @@ mod key_directories;
 mod late;
 mod lineage;
 mod merge;
+mod metadata_change;
 mod metadata_limit;
 pub mod mount_journal;
 mod own_upload;
@@ -92,7 +94,7 @@ mod writer;
 pub use backlog::StagingBacklog;
 pub use cancellation::{Cancellation, ChangeCancelled};
 pub use claim::{ClaimState, name_conflict};
-pub use directory_rename::DirectoryCopy;
+pub use directory_rename::{DirectoryCopy, RENAME_FILES_MAX};
 pub use draft::{DataSource, Draft, OpenMode, SaveTrigger, StatFields, StoredFile};
 pub use drafts::Drafts;
 pub use edit::checked_end;
@@ -102,11 +104,13 @@ pub use key_directories::{
     key_directory_name, key_staging, keys_with_leftovers, staging_directories,
 };
 pub use lineage::{Lineage, Succession};
+pub use metadata_change::EarlierMetadata;
 pub use own_upload::has_same_content;
 pub use recover::Recovery;
 pub use refusal::WriteRefusal;
 pub use save::UploadKind;
 pub use staging::{StagedFile, Staging};
+pub use streaming::RestoredTime;
 pub use summary::{DraftStage, DraftSummary};
 pub use upload::Uploaded;
 pub use upload_completion::{CompletionLease, LeaseOutcome};

@@ -154,7 +154,7 @@ impl Draft {
         method: &mut UploadMethod,
     ) -> Result<Option<Uploaded>> {
         if matches!(purpose, Purpose::Save(_)) && self.lock().is_due(purpose) {
-            self.check_not_superseded().await?;
+            self.check_not_superseded().await.map_err(retry_if_changed)?;
             self.check_metadata_target().await?;
         }
         let Some(Attempt { request, to, covers, needs_base }) = self.prepare(purpose, *method)?
@@ -190,13 +190,14 @@ impl Draft {
         if is_in_parts && error.kind() != ErrorKind::AlreadyExists {
             *method = UploadMethod::Body;
         }
-        // Unless the draft has lost, the other version was its own, or is gone again.
-        if needs_base
-            && may_be_conflict(&error)
-            && !is_relocated
-            && (self.follow_store().await? || error.kind() != ErrorKind::NotFound)
-        {
-            return Err(Error::unavailable(format!("{} changed during its upload", to.path)));
+        if needs_base && may_be_conflict(&error) && !is_relocated {
+            let has_other_base = self.follow_store().await.map_err(retry_if_changed)?;
+            // Unless the draft has lost, the other version was its own, or its base is back. If
+            // neither exists, `NotFound` is about the bucket.
+            let is_store_gone = error.kind() == ErrorKind::NotFound && self.lock().base().is_none();
+            if has_other_base || !is_store_gone {
+                return Err(Error::unavailable(format!("{} changed during its upload", to.path)));
+            }
         }
         Err(error)
     }
@@ -374,6 +375,18 @@ impl DraftState {
         let is_background = matches!(purpose, Purpose::Save(SaveTrigger::Background));
         let is_ready = if self.is_queued() { self.is_due_in_queue() } else { self.writers == 0 };
         !self.is_saved() && (is_ready || !is_background)
+    }
+}
+
+/// Makes an upload begin again if another writer has replaced or removed the stored file while the
+/// draft was compared with it. The error of a draft that has lost is marked permanent.
+fn retry_if_changed(error: Error) -> Error {
+    let has_changed = matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound);
+    match has_changed && !error.is_marked_permanent() {
+        true => {
+            Error::unavailable("the stored file changed during a comparison").with_source(error)
+        }
+        false => error,
     }
 }
 

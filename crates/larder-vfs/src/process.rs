@@ -96,6 +96,11 @@ impl ProcessTask {
         self.read("syscall")
     }
 
+    /// Returns the name of the program, or an empty string if the task is not visible.
+    pub(crate) fn program(self) -> String {
+        self.read("comm").trim_end().to_owned()
+    }
+
     /// Returns the CPU time that this thread has used, or zero if the kernel does not show it.
     pub(crate) fn cpu_time(self) -> Duration {
         let stats = self.read("schedstat");

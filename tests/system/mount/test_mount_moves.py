@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Renames, links and gathered attributes on the mount, while others change the same files."""
+"""Renames, links and attributes on the mount, while others change the same files."""
 
 import concurrent.futures
 import contextlib
@@ -9,7 +9,6 @@ import time
 
 import pytest
 from support.harness import FULL, WAIT_S, until
-from support.idle import until_idle
 from support.uploads import waiting
 
 BUSY = {"status": {"code": 503, "body": ""}}
@@ -24,11 +23,9 @@ def directory(make_larder, tmp_path):
     return larder
 
 
-def test_a_directory_renamed_after_a_chmod_leaves_nothing_behind(origin, bucket, lake, proxy, stored):
+def test_a_directory_renamed_after_a_chmod_leaves_nothing_behind(origin, bucket, lake, stored):
     (lake / "old").mkdir()
     (lake / "old/z").write_text("z")
-    # So the second in which attributes are gathered ends between the copies and the removals.
-    proxy.faults({"match": {"method": "PUT", "path_contains": "new/z"}, "action": {"delay": {"ms": 2_500}}})
     (lake / "old/a").write_text("a")
     (lake / "old/a").chmod(0o700)
     (lake / "old").rename(lake / "new")
@@ -41,7 +38,8 @@ def test_a_directory_renamed_after_a_chmod_leaves_nothing_behind(origin, bucket,
 def test_attributes_that_waited_for_the_store_hide_no_newer_file(origin, bucket, mounted, lake, proxy):
     (lake / "a").write_text("ours")
     proxy.faults({"match": {"method": "PUT"}, "action": BUSY})
-    (lake / "a").chmod(0o600)
+    with pytest.raises(OSError), open(lake / "a", "a") as file:
+        os.fchmod(file.fileno(), 0o600)
     mounted.wait_for_log("stays on local disk", 150)
     origin.s3.put_object(Bucket=bucket, Key="a", Body=b"theirs")
     proxy.faults()
@@ -52,14 +50,8 @@ def test_attributes_that_waited_for_the_store_hide_no_newer_file(origin, bucket,
 
 @pytest.mark.parametrize("name", ["a", "renamed"])
 @pytest.mark.parametrize("through", ["larder", "store"])
-def test_a_file_replaced_right_after_a_chmod_is_the_new_one(origin, bucket, mounted, lake, stored, proxy, through, name):
+def test_a_file_replaced_right_after_a_chmod_is_the_new_one(origin, bucket, mounted, lake, stored, through, name):
     (lake / "a").write_bytes(b"o" * 8192)
-    if through == "store":
-        # radosgw drops a PUT that overlaps a copy of the object onto itself, so keep the two apart.
-        proxy.faults({"match": {"method": "PUT", "path_contains": f"{bucket}/a"}, "action": {"delay": {"ms": 2_000}}})
-    else:
-        # A chmod that meets the release is saved at once, and its copy would overlap the PUT.
-        until_idle(mounted)
     (lake / "a").chmod(0o600)
     s3, there = (mounted.s3, "lake") if through == "larder" else (origin.s3, bucket)
     s3.put_object(Bucket=there, Key="a", Body=b"t" * 8192, ContentType="their/type")

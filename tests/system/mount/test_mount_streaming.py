@@ -10,6 +10,7 @@ import os
 import random
 import subprocess
 import sys
+import time
 import zipfile
 import zlib
 
@@ -48,9 +49,13 @@ class StreamedLake(Lake):
         lines = map(json.loads, self.proxy.log.read_text().split("\n")[:-1])
         return [it for it in lines if it["method"] == method and containing in it["path"]]
 
+    def sent_parts(self):
+        """Leaves out the parts of a copy, which stores the time if the machine has made the writer slow."""
+        return [it for it in self.requests("PUT", "partNumber=") if it["request_bytes"]]
+
     def parts(self):
         """The numbers of the parts that the store has accepted, with repetitions."""
-        sent = [it["path"] for it in self.requests("PUT", "partNumber=") if it["status"] == 200]
+        sent = [it["path"] for it in self.sent_parts() if it["status"] == 200]
         paths = [it for it in sent if ".larder" not in it]
         return sorted(int(it.split("partNumber=")[1].split("&")[0]) for it in paths)
 
@@ -74,7 +79,7 @@ class StreamedLake(Lake):
         return sum(it["request_bytes"] for it in self.requests("PUT"))
 
     def count_uploads_with_parts(self):
-        return len({it["path"].split("uploadId=")[1] for it in self.requests("PUT", "partNumber=")})
+        return len({it["path"].split("uploadId=")[1] for it in self.sent_parts()})
 
     def check(self, **expected):
         """The store has exactly these files, and no upload stays behind."""
@@ -119,6 +124,24 @@ def test_parts_are_sent_before_the_close_and_the_object_appears_at_it(lake):
     status = (lake.root / "model.json").stat()
     assert int(metadata["mtime"].replace(".", "")) == status.st_mtime_ns
     assert int(metadata["mode"], 8) == status.st_mode
+
+
+@pytest.mark.parametrize("ending", ["close", "rename", "denied copy"])
+def test_a_slowly_written_file_has_the_time_of_its_last_write(lake, ending):
+    with lake.begin("file" if ending != "rename" else ".tmpAb12Cd", "xb") as file:
+        time.sleep(3)
+        file.write(b"end")
+        written = os.fstat(file.fileno()).st_mtime_ns
+        if ending == "rename":
+            os.rename(file.name, lake.root / "file")
+        elif ending == "denied copy":
+            match = {"method": "PUT", "path_contains": "/file", "without_headers": ["content-md5", "x-amz-checksum-", "x-amz-trailer"]}
+            lake.proxy.faults({"match": match, "action": {"status": {"code": 403}}})
+    lake.check(file=DATA + b"end")
+    metadata = {key.lower(): it for key, it in lake.head("file")["Metadata"].items()}
+    assert int(metadata["mtime"].replace(".", "")) == (lake.root / "file").stat().st_mtime_ns
+    assert ((lake.root / "file").stat().st_mtime_ns == written) == (ending != "denied copy")
+    assert lake.sent_bytes() < len(DATA) + MIB and lake.read_through_larder()[1] == 0
 
 
 def test_parts_that_change_are_sent_again(lake):

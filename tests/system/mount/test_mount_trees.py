@@ -115,12 +115,13 @@ def test_the_usual_jobs_cost_few_requests(origin, bucket, mounted, lake, proxy, 
         assert (int(metadata["mode"], 8), float(metadata["mtime"])) == (0o100640, 1e9)
 
 
-def test_a_crash_after_chmod_loses_no_byte(mounted, lake, stored):
+def test_a_chmod_survives_a_crash(mounted, lake, stored):
     (lake / "a").write_text("closed")
     (lake / "a").chmod(0o600)
     mounted.kill()
     mounted.start()
     assert stored() == {"a": b"closed"} and (lake / "a").read_text() == "closed"
+    assert stat.S_IMODE((lake / "a").stat().st_mode) == 0o600
 
 
 def test_chmod_moves_the_change_time_alone(either):

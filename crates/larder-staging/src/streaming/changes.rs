@@ -3,7 +3,7 @@
 //!
 //! A store fixes an object's key and metadata when its upload begins. So a rename, or setting the
 //! permissions or the time, starts another upload. The modification time that writes imply is the
-//! exception: when the upload is completed, the file takes the time at which the upload began.
+//! exception; see `times`.
 //! After an `overflow` there can be no other upload, so a copy applies the new metadata.
 
 use std::{
@@ -31,8 +31,8 @@ use crate::{
 const LENGTH_MIN: u64 = 2 * PART_SIZE;
 /// Maximum number of uploads that are begun between two saves.
 const UPLOADS_MAX: u8 = 3;
-/// How much older than its last write a file's modification time may become, plus
-/// [`TIME_ERROR_PER_PART`]. A slower writer's file is uploaded when it is saved.
+/// How much older than the last write an upload may become, plus [`TIME_ERROR_PER_PART`]. A slower
+/// writer's file is uploaded when it is saved.
 const TIME_ERROR_MAX: Duration = Duration::from_secs(600);
 const TIME_ERROR_PER_PART: Duration = Duration::from_secs(1);
 
@@ -100,7 +100,7 @@ impl Draft {
             let StreamedUpload { sender, time } =
                 upload.filter(|it| it.sender.spec.path == to.path)?;
             if !has_outdated_metadata {
-                state.stat.modified = time;
+                state.take_upload_time(time);
             }
             return Some(sender);
         }
@@ -111,7 +111,7 @@ impl Draft {
             && sender.spec.path == to.path
             && sender.spec.attributes == state.attributes_at(time)
         {
-            state.stat.modified = time;
+            state.take_upload_time(time);
             return Some(sender);
         }
         let spec = self.upload_spec(state, state.stat.modified)?;
@@ -153,17 +153,6 @@ impl DraftState {
 fn shares_a_part(staged: &StagedFile, base: &FileStatus) -> bool {
     let mut parts = (0..base.length / PART_SIZE).map(|it| it * PART_SIZE..(it + 1) * PART_SIZE);
     !staged.is_backing() && parts.any(|it| staged.unchanged.lock().contains(&base.version, &it))
-}
-
-impl DraftState {
-    /// Gives a closed file the time that it will have once its upload in progress is completed.
-    pub(crate) fn take_time_of_parts(&mut self) {
-        if let Some(StreamedUpload { time, .. }) = self.streaming.upload
-            && !is_too_old(time, self.stat.modified, (self.stat.length / PART_SIZE) as u32)
-        {
-            self.stat.modified = time;
-        }
-    }
 }
 
 /// Returns whether `time` is too far before `modified` to stand for it, in a file of `parts` parts.

@@ -12,6 +12,7 @@
 //! - `parts` tracks which parts must be sent.
 //! - `sender` is the task that sends them.
 //! - `state` is what a draft holds of these, and `changes` updates it as the draft changes.
+//! - `times` decides the file's modification time.
 //!
 //! Locking: the draft's state lock is taken before the lock of the part table.
 
@@ -21,6 +22,8 @@ mod overflow;
 mod parts;
 mod sender;
 mod state;
+mod times;
 
 pub(crate) use sender::{Completion, PartSender};
-pub(crate) use state::Streaming;
+pub(crate) use state::{LastWrite, Streaming};
+pub use times::RestoredTime;

@@ -28,6 +28,13 @@ pub(super) struct StreamedUpload {
     pub(super) time: SystemTime,
 }
 
+/// The time of a last write, while the draft shows that of its upload instead.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LastWrite {
+    pub(super) written: SystemTime,
+    pub(super) uploaded: SystemTime,
+}
+
 impl Streaming {
     /// Returns the parts of the upload, if one is running.
     pub(super) fn running_parts(&self) -> Option<&SharedParts> {

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `create` | `create`, `mknod`, `mkdir` |
 //! | `writing` | `write`, `fallocate`, `flush`, `fsync` |
-//! | `setattr` | the length, owners, permissions and times |
+//! | `setattr`, `metadata` | the length, owners, permissions and times |
 //! | `links`, `copied_links` | symbolic and hard links; the emulation of the latter by copies |
 //! | `remove` | `unlink`, `rmdir`, `rename` |
 
@@ -13,6 +13,7 @@ mod copied_links;
 mod create;
 mod links;
 mod make_directory;
+mod metadata;
 mod remove;
 mod setattr;
 mod writing;

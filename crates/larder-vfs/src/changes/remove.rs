@@ -60,6 +60,9 @@ impl Vfs {
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.names.locate(name)?;
         self.versions.recall_for_removal(&location.file).await?;
+        if location.drafts.get(&location.file).is_none_or(|it| it.may_be_stored()) {
+            Box::pin(self.names.directories.keep(&location.directory, &location.file)).await?;
+        }
         let mut may_retry = true;
         while let Some(claim) = Box::pin(self.claim_removal(&location)).await? {
             let removed = claim.fence_removals(Box::pin(self.remove_claimed(&location))).await;
@@ -139,7 +142,6 @@ impl Vfs {
     }
 
     /// Lets only one node remove or move a stored file, since a DELETE of a missing key succeeds.
-    /// Also gives its directory a marker, if that would vanish with the file.
     async fn claim_removal(&self, location: &EntryLocation<'_>) -> Result<Option<MoveGuard>> {
         let filesystem = &self.namespace.filesystem;
         let file = &location.file;
@@ -147,7 +149,6 @@ impl Vfs {
         if !self.namespace.is_object_store(file) || is_unsaved {
             return Ok(None);
         }
-        self.names.directories.keep_if_last(&location.directory, file).await;
         let Some(turn) = self.coordinator.claim(Change::Remove(file)).await? else {
             return Ok(None);
         };
@@ -186,7 +187,7 @@ impl Vfs {
         if self.versions.has_unsaved_entries(&directory).await? {
             return Err(not_empty(&directory));
         }
-        Box::pin(self.names.directories.keep_if_last(&location.directory, &location.file)).await;
+        Box::pin(self.names.directories.keep(&location.directory, &location.file)).await?;
         // A background task may be writing this directory's marker.
         let _lock = self.names.directories.lock_marker(&directory).await;
         // Keeps `mkdir` out until the other nodes know, or they would detach the new directory.

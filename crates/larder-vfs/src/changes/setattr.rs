@@ -1,24 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `setattr`: changes length, owners, permissions and times.
 //!
-//! Changing an object's permissions or times requires a copy. Programs typically set them one by
-//! one right after closing a file, and then rename it. So these changes are batched in a draft for
-//! one second and applied with a single copy. A crash during that second loses the batched changes,
-//! but no file data.
+//! A change of owners, permissions or times is in the store when its call returns, or the call
+//! fails. These changes are stored later, together with something that can still report an error:
+//!
+//! | the file | its metadata is stored |
+//! |---|---|
+//! | is open, and has unsaved data | by its `close`; but see `metadata` for its stored version |
+//! | waits in the upload queue | by its upload, and is recorded on disk until then |
+//! | is a temporary file of rsync | by its rename |
 
 use std::{fmt::Debug, pin::pin, sync::Arc, time::SystemTime};
 
-use larder_client::{Caller, move_lock::MoveGuard, write::CopyRequest};
+use larder_client::{Caller, message::StatRequest, move_lock::MoveGuard};
 use larder_core::{
-    Error, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, link::EntryOperation,
+    Error, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
+    link::EntryOperation,
 };
-use larder_staging::{Draft, Lineage, StatFields};
+use larder_staging::Draft;
 use rustix::fs::{Access, OFlags};
 
 use crate::{
     coordinator::Change,
     handles::DraftHold,
-    inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned, parent_directory},
+    inodes::{DRAFT_TTL, Inode, Stat, abandoned, parent_directory},
+    kernel_caches::SystemCall,
     names::{PERMISSIONS, without_set_id},
     refusal::{Refusal, is_a_directory, not_kept},
     rename_locks::Intent,
@@ -48,12 +54,12 @@ pub struct AttributeChanges {
 
 /// [`AttributeChanges`] as they are stored.
 #[derive(Debug, Clone, Copy)]
-struct StoredChanges {
-    length: Option<u64>,
-    handle: Option<u64>,
-    permissions: Option<u16>,
-    modified: Option<SystemTime>,
-    ownership: Ownership,
+pub(super) struct StoredChanges {
+    pub(super) length: Option<u64>,
+    pub(super) handle: Option<u64>,
+    pub(super) permissions: Option<u16>,
+    pub(super) modified: Option<SystemTime>,
+    pub(super) ownership: Ownership,
 }
 
 impl Vfs {
@@ -69,17 +75,17 @@ impl Vfs {
             self.check_name(request, number).await?;
         }
         let _paths = self.names.lock_paths(Intent::Change, &[number]).await;
-        let grant = self.names.authorize_inode(request, number, Access::WRITE_OK)?;
-        self.recall_before_change(request, number).await?;
-        let _turn = Box::pin(self.lock_metadata(number, changes)).await?;
         let wanted = changes;
-        let changes = self.changes_to_store(request, number, changes).await?;
-        let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
-        let applied = self.locks.serve_change(request, Some(number), apply).await;
-        applied.map_err(|error| match changes.length {
-            Some(_) => self.retry_if_stale(error, request, (number, OFlags::WRONLY)),
-            None => error,
-        })?;
+        match changes.length {
+            None => self.change_metadata(request, number, changes).await?,
+            Some(_) => {
+                self.names.authorize_inode(request, number, Access::WRITE_OK)?;
+                self.recall_before_change(request, number).await?;
+                let truncated = self.change_inode(request, number, changes).await;
+                truncated
+                    .map_err(|it| self.retry_if_stale(it, request, (number, OFlags::WRONLY)))?
+            }
+        }
         self.names.touch_ctime(number);
         let inode = self.names.inode(number)?;
         let stat = self.caches.stat_of(request, number, &inode);
@@ -97,16 +103,99 @@ impl Vfs {
         Ok(self.caches.uncached_if_revoked(Stat { ttl: DRAFT_TTL.min(stat.ttl), ..stat }))
     }
 
-    /// Keeps other nodes from rewriting the metadata of a saved file, which no precondition covers,
-    /// and takes over what they have changed.
-    async fn lock_metadata(
-        &self,
+    /// Changes owners, permissions or times, of the file that has the name if it was just replaced.
+    async fn change_metadata(
+        self: &Arc<Self>,
+        request: Request,
         number: u64,
         changes: AttributeChanges,
-    ) -> Result<Option<MoveGuard>> {
+    ) -> Result<()> {
+        self.names.authorize_inode(request, number, Access::WRITE_OK)?;
+        let changed = match self.versions.recall(number).await {
+            Err(error) if self.versions.stays_with_peer(number).await => {
+                return Err(self.retry_if_stale(error, request, (number, OFlags::WRONLY)));
+            }
+            Err(error) => Err(error),
+            Ok(()) => {
+                let _turn = Box::pin(self.lock_metadata(number)).await?;
+                self.change_inode(request, number, changes).await
+            }
+        };
+        let is_replaced = match (&changed, self.names.inodes.get(number).as_deref()) {
+            (Err(error), _) => error.kind() == ErrorKind::Stale,
+            (Ok(()), Some(Inode::Draft(draft))) => draft.is_displaced(),
+            (Ok(()), _) => false,
+        };
+        if is_replaced && Box::pin(self.change_successor(request, number, changes)).await? {
+            return Ok(());
+        }
+        changed
+    }
+
+    async fn change_inode(
+        self: &Arc<Self>,
+        request: Request,
+        number: u64,
+        changes: AttributeChanges,
+    ) -> Result<()> {
+        let grant = self.names.authorize_inode(request, number, Access::WRITE_OK)?;
+        let changes = self.changes_to_store(request, number, changes).await?;
+        let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
+        self.locks.serve_change(request, Some(number), apply).await
+    }
+
+    /// Applies `changes` to the file that has replaced the inode `number` since its lookup, and
+    /// returns whether it did.
+    ///
+    /// The kernel repeats a call after `ESTALE` only once, which is not enough for a file that is
+    /// replaced all the time. So this does the same for a call by path, under a claim on the name.
+    async fn change_successor(
+        self: &Arc<Self>,
+        request: Request,
+        number: u64,
+        changes: AttributeChanges,
+    ) -> Result<bool> {
         let inode = self.names.inode(number)?;
-        let is_copy = changes.length.is_none()
-            && !self.names.is_removed(number)
+        let Some(path) = &inode.file_path().filter(|it| self.namespace.is_object_store(it)) else {
+            return Ok(false);
+        };
+        // The path may be that of a descriptor in /proc.
+        let is_open = self.handles.files.inodes().contains(&number)
+            || !self.handles.drafts.find(|it| it.draft.number == number).is_empty();
+        // The kernel has checked the caller's rights only for the old file. An owner has them all.
+        let checked = self.caches.stat_of(request, number, &inode);
+        let may_change = |stat: &Stat| {
+            stat.kind == checked.kind && (request.user == 0 || request.user == stat.uid)
+        };
+        if is_open
+            || !may_change(&checked)
+            || self.caches.system_call(request.task()).await != Some(SystemCall::ByPath)
+        {
+            return Ok(false);
+        }
+        let _turn =
+            self.coordinator.claim_visible(Change::Update(path), path, is_a_directory).await?;
+        let attempt = || async {
+            if self.names.drafts_of(path)?.get(path).is_some() {
+                return Ok(false);
+            }
+            let stat = StatRequest::with_user_metadata(path.clone());
+            let found = self.namespace.filesystem.stat(&Caller::larder(), stat).await?;
+            let found = Inode::File(path.clone(), found.status);
+            let successor = self.names.inodes.reference(&found);
+            if !may_change(&self.caches.stat_of(request, successor.number, &found)) {
+                return Ok(false);
+            }
+            self.change_inode(request, successor.number, changes).await.map(|()| true)
+        };
+        self.context.retry_while_stale(attempt).await
+    }
+
+    /// Keeps other nodes from rewriting the metadata of a saved file, which no precondition covers,
+    /// and takes over what they have changed.
+    async fn lock_metadata(&self, number: u64) -> Result<Option<MoveGuard>> {
+        let inode = self.names.inode(number)?;
+        let is_copy = !self.names.is_removed(number)
             && !matches!(&*inode, Inode::Draft(draft) if draft.has_unsaved_data());
         let path = inode.file_path().filter(|it| is_copy && !self.saves.may_batch(number, it));
         let Some(path) = path else { return Ok(None) };
@@ -166,10 +255,10 @@ impl Vfs {
             Inode::Root => Err(crate::refusal::read_only()),
             Inode::Directory(path) => {
                 self.names.drafts_of(path)?;
-                if let Some(time) = changes.modified {
-                    self.names.directories.set_time(path, time).await?;
-                }
-                self.names.directories.set_ownership(path, changes.ownership).await
+                self.names
+                    .directories
+                    .set_attributes(path, changes.modified, changes.ownership)
+                    .await
             }
             Inode::File(path, status) if self.names.is_removed(number) => {
                 let mut status = status.clone();
@@ -241,107 +330,17 @@ impl Vfs {
         {
             Box::pin(self.names.directories.check_records_owners(&parent)).await?;
         }
-        if let Some(length) = changes.length {
-            self.set_length(draft, length).await?;
-        }
+        let Some(length) = changes.length else {
+            return Box::pin(self.set_draft_metadata(draft, changes)).await;
+        };
+        self.set_length(draft, length).await?;
         draft.set_metadata(changes.permissions, changes.modified);
         draft.set_ownership(changes.ownership);
-        let waits = draft.is_queued()
-            || (draft.has_only_metadata_changes()
-                && self.saves.may_batch(draft.number, &draft.path()));
-        // No close will follow, so save now. That may also be so while the release of a closed
-        // file is on its way, which other nodes must not notice.
-        let is_due = draft.has_no_writer()
-            || (!self.coordinator.may_delay_saves()
-                && changes.length.is_none()
-                && draft.has_only_metadata_changes());
-        if is_due && !waits {
-            let reason = changes.length.map_or(SaveReason::Call, |_| SaveReason::Truncation);
-            self.saves.save(draft, reason).await?;
+        // No close will follow, so save now.
+        if draft.has_no_writer() && !draft.is_queued() {
+            self.saves.save(draft, SaveReason::Truncation).await?;
         }
         Ok(())
-    }
-
-    /// Changes the permissions or modification time of a stored version by copying the file onto
-    /// itself.
-    async fn set_stored_metadata(
-        &self,
-        number: u64,
-        path: &Path,
-        status: &FileStatus,
-        changes: StoredChanges,
-    ) -> Result<()> {
-        self.names.drafts_of(path)?;
-        let now = self.names.defaults.stat(status, UsePosixMetadata::Yes);
-        let requested = StatFields {
-            length: now.length,
-            permissions: changes.permissions.unwrap_or(now.permissions),
-            modified: changes.modified.unwrap_or(now.modified),
-        };
-        if requested == now && changes.ownership.is_empty() {
-            return Ok(());
-        }
-        if self.context.begin_change()
-            && self.rebind_if_applied(number, path, (requested, changes.ownership)).await
-        {
-            return Ok(());
-        }
-        let status = self.namespace.revalidate(path, status).await?;
-        let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
-        // Send only the changed values to a store backed by a directory. It keeps permissions and
-        // times natively, with more precision than Larder's metadata has.
-        let (permissions, modified) = match self.namespace.is_object_store(path) {
-            true => (
-                Some(requested.permissions).filter(|_| !status.is_link()),
-                Some(requested.modified),
-            ),
-            false => (changes.permissions, changes.modified),
-        };
-        PosixMetadata { permissions, modified }.apply_to(&mut attributes);
-        changes.ownership.apply_to(&mut attributes);
-        let uri = self.names.uri_of(path);
-        let lineage = Lineage::of(&uri, &status);
-        lineage.apply_to(&uri, &mut attributes);
-        if self.coordinator.follows_edits() && self.namespace.is_object_store(path) {
-            lineage.apply_to_update(&uri, &mut attributes);
-        }
-        let attributes = Some(attributes);
-        let source = Some(status);
-        let request =
-            CopyRequest { attributes, source, ..CopyRequest::new(path.clone(), path.clone()) };
-        match self.namespace.copy(request).await {
-            Ok(receipt) => {
-                self.names.inodes.rebind(number, Inode::File(path.clone(), receipt.copy))
-            }
-            Err(error) => {
-                if !error.is_transient()
-                    || !self.rebind_if_applied(number, path, (requested, changes.ownership)).await
-                {
-                    return Err(error);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether a copy whose response was lost has given the file the `requested` metadata.
-    /// In some stores it has then changed the version, which the inode follows.
-    async fn rebind_if_applied(
-        &self,
-        number: u64,
-        path: &Path,
-        (requested, ownership): (StatFields, Ownership),
-    ) -> bool {
-        let has_ownership = |it: &FileStatus| {
-            let mut attributes = it.attributes.clone().unwrap_or_default();
-            let before = Ownership::of(&attributes, Owners::Larder);
-            ownership.apply_to(&mut attributes);
-            before == Ownership::of(&attributes, Owners::Larder)
-        };
-        let found = self.namespace.revalidated_status(path).await.ok().filter(has_ownership);
-        let found =
-            found.filter(|it| self.names.defaults.stat(it, UsePosixMetadata::Yes) == requested);
-        found.map(|it| self.names.inodes.rebind(number, Inode::File(path.clone(), it))).is_some()
     }
 
     /// Changes the length of a file.

@@ -1,11 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps a directory from vanishing when its last entry is removed.
+//! The directories that have lost their last entry, and whose marker the store has refused.
 //!
-//! In an object store, a directory exists only while there is a key below it. It would vanish with
-//! its last file, even though a program may be about to create another file in it. So a directory
-//! is tracked here when one of its entries is removed. If it is empty shortly afterwards, a marker
-//! object is written for it. A recursive removal needs no marker, because it has removed the
-//! directory by then.
+//! Such a directory is gone from the store. This mount still shows it for a second, so that
+//! `rm -r` can finish in a store that is full or only permits removals.
 //!
 //! Locking: one mutex guards the set of directories, and is never held across an await.
 
@@ -18,7 +15,7 @@ use parking_lot::Mutex;
 use super::local_times::record_key;
 use crate::rename_locks::is_at_or_below;
 
-/// The directories that may need a marker.
+/// The directories that exist only on this mount.
 #[derive(Debug)]
 pub(crate) struct EmptiedDirectories {
     journal: MountJournal,

@@ -22,7 +22,7 @@ pub(super) enum Saving {
     Impossible = 0,
     /// An entry has changed, so the marker is updated if there is one.
     IfMarked = 1,
-    /// A program has set the time, so a marker is created if necessary.
+    /// A program has set the time, so it replaces even a later one.
     Always = 2,
 }
 
@@ -33,6 +33,13 @@ pub(super) struct LocalTime {
     pub(super) saving: Saving,
     /// Tells this change from a later one at the same time.
     sequence: u64,
+}
+
+impl LocalTime {
+    /// Returns a time that is saved at once, and so is not in the table.
+    pub(super) fn set_by_program(time: SystemTime) -> Self {
+        Self { time, saving: Saving::Always, sequence: 0 }
+    }
 }
 
 #[derive(Debug, Default)]

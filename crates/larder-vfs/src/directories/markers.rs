@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Saves the changes to a directory in its *marker*, the empty object `d/`.
 //!
-//! The changes of a second are saved together, and a directory that is removed within that second
-//! needs no request. A directory without a marker gets one only if it would otherwise vanish, if
-//! its time would not show a removal, or if a program sets its time.
+//! What a program sets is saved before its call returns. The times that new and removed entries
+//! imply are saved a second later, all together. That only updates a marker that exists, so it
+//! never brings back a directory that was removed meanwhile.
 
 use std::{
     sync::Arc,
@@ -29,7 +29,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{
     local_times::{LocalTime, Saving},
-    times::{Directories, latest_time},
+    times::Directories,
 };
 use crate::{
     coordinator::Change,
@@ -44,8 +44,6 @@ const SAVE_BACKOFF: RetryPolicy =
 const CONCURRENCY: usize = 16;
 /// Older metadata of a marker is revalidated before it is rewritten.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(3);
-/// A file that is at most this much older than a change shows its time. Stores round to seconds.
-const TIME_TOLERANCE: Duration = Duration::from_secs(2);
 /// How far the clock of another node may be ahead.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
 /// The content type that object store tools use for directory markers.
@@ -84,52 +82,81 @@ impl Directories {
         Ok(())
     }
 
-    /// Saves new owners or a new mode at once, along with the time.
-    pub(crate) async fn set_ownership(&self, directory: &Path, change: Ownership) -> Result<()> {
-        if change.is_empty() {
-            return Ok(());
+    /// Saves the time, the owners or the mode that a program sets.
+    pub(crate) async fn set_attributes(
+        self: &Arc<Self>,
+        directory: &Path,
+        mut time: Option<SystemTime>,
+        change: Ownership,
+    ) -> Result<()> {
+        let is_object_store = self.namespace.is_object_store(directory);
+        if let Some(time) = time.take_if(|_| !is_object_store || directory.key.is_root()) {
+            self.set_native_time(directory, time).await?;
+            self.change(directory, time, Saving::Always);
         }
-        if !self.namespace.is_object_store(directory) {
-            // An emptied directory may exist only once it is saved.
-            if self.emptied.contains(directory) {
-                self.save(directory).await?;
-            }
-            let _lock = self.lock_marker(directory).await;
-            // Other users must not change a real mode with Larder's privileges.
-            if self.namespace.settings.allows_others {
-                self.check_records_owners(directory).await?;
-            }
-            self.namespace.entry_operation(directory, EntryOperation::SetOwnership(change)).await?;
-            return self.reload_native(directory).await;
+        match is_object_store {
+            _ if time.is_none() && change.is_empty() => Ok(()),
+            true => self.set_in_marker(directory, time, change).await,
+            false => self.set_native_ownership(directory, change).await,
         }
-        if self.amend_queued(directory, |marker| change.apply_to(marker)) {
+    }
+
+    async fn set_native_ownership(&self, directory: &Path, change: Ownership) -> Result<()> {
+        let _lock = self.lock_marker(directory).await;
+        // Other users must not change a real mode with Larder's privileges.
+        if self.namespace.settings.allows_others {
+            self.check_records_owners(directory).await?;
+        }
+        self.namespace.entry_operation(directory, EntryOperation::SetOwnership(change)).await?;
+        self.reload_native(directory).await
+    }
+
+    /// Without a `time`, this also saves the time that is waiting.
+    async fn set_in_marker(
+        &self,
+        directory: &Path,
+        time: Option<SystemTime>,
+        change: Ownership,
+    ) -> Result<()> {
+        let amend = |marker: &mut Attributes| {
+            PosixMetadata { permissions: None, modified: time }.apply_to(marker);
+            change.apply_to(marker);
+        };
+        if self.amend_queued(directory, amend) {
             return Ok(());
         }
         self.wait_for_queued(directory).await?;
         let marker = Self::marker_of(directory)?;
         let _lock = self.lock_marker(directory).await;
         let _turn = self.exclude_other_nodes(&marker).await?;
-        let local = self.local.get(directory);
-        let (time, _) = self.time(directory);
+        let waiting = self.local.get(directory);
+        let local = time.map(LocalTime::set_by_program).or(waiting);
         let write = async {
-            match self.update_marker(&marker, local, change).await {
-                Err(error)
-                    if error.kind() == ErrorKind::NotFound && self.exists(directory).await? =>
-                {
-                    let attributes = new_marker(0o755, Some(time), change);
-                    put_small(&self.filesystem, &marker, (&[], attributes.clone()), None)
-                        .await
-                        .map(|_| attributes)
-                }
-                updated => updated,
+            let error = match self.update_marker(&marker, local, change).await {
+                Err(error) if !error.is_transient() => error,
+                updated => return updated,
+            };
+            let ownership = match error.kind() {
+                ErrorKind::NotFound => change,
+                // Some stores can't copy a marker.
+                _ if change.is_empty() => self.known_ownership(directory).unwrap_or_default(),
+                _ => return Err(error),
+            };
+            if !self.exists(directory).await? {
+                return Err(error);
             }
+            let time = time.unwrap_or_else(|| self.time(directory).0);
+            let attributes = new_marker(0o755, Some(time), ownership);
+            put_small(&self.filesystem, &marker, (&[], attributes.clone()), None).await?;
+            Ok(attributes)
         };
-        // The caller may write to the directory, but no key reaches Larder's own objects.
+        // The caller may write to the directory, which is enough to change its time. No key reaches
+        // Larder's own objects.
         let is_root = directory.key.is_root();
-        let grant = if is_root { Grant::internal() } else { current_grant() };
+        let grant = if is_root || change.is_empty() { Grant::internal() } else { current_grant() };
         self.set_stored(directory, &with_grant(grant, write).await?);
-        if let Some(local) = local.filter(|_| !is_root) {
-            self.local.finish(directory, (local, true), || self.emptied.remove(directory));
+        if let Some(waiting) = waiting.filter(|_| !is_root) {
+            self.local.finish(directory, (waiting, true), || self.emptied.remove(directory));
         }
         Ok(())
     }
@@ -141,43 +168,9 @@ impl Directories {
         }
     }
 
-    /// Records that an entry was removed from `directory`, which must not vanish if it was the
-    /// last. One with a marker vanishes only if another client removes it, and must not return.
+    /// Records that an entry was removed from `directory`, after [`Self::keep`].
     pub(crate) fn on_removed(self: &Arc<Self>, directory: &Path) {
         self.on_added(directory);
-        let was_marked = self.has_marker(directory) || self.may_be_removed(directory);
-        if !directory.key.is_root() && !was_marked {
-            self.emptied.insert(directory);
-        }
-    }
-
-    /// Writes a missing marker now if `entry`, which is about to be removed, is the last one in
-    /// `directory`. Other nodes would not find the directory until the delayed save.
-    pub(crate) async fn keep_if_last(self: &Arc<Self>, directory: &Path, entry: &Path) {
-        if self.coordinator.may_delay_saves() {
-            return;
-        }
-        let may_vanish = !directory.key.is_root() && self.namespace.is_object_store(directory);
-        if may_vanish && !self.has_marker(directory) && self.removes_last(directory, entry).await {
-            self.change(directory, self.now(), Saving::Always);
-            // The delayed save repeats and logs a failure.
-            if with_grant(Grant::internal(), self.save(directory)).await.is_err() {
-                self.emptied.insert(directory);
-            }
-        }
-    }
-
-    /// Sets the time of `directory` for a program.
-    pub(crate) async fn set_time(
-        self: &Arc<Self>,
-        directory: &Path,
-        time: SystemTime,
-    ) -> Result<()> {
-        self.set_native_time(directory, time).await?;
-        if !self.touch_queued(directory, time) {
-            self.change(directory, time, Saving::Always);
-        }
-        Ok(())
     }
 
     /// Sets the time of `directory` if it is one of a `file://` mount.
@@ -215,12 +208,14 @@ impl Directories {
     pub(crate) fn forget(&self, directory: &Path) {
         self.local.remove(directory);
         self.emptied.remove(directory);
+        self.spare_entries.forget(directory);
         self.expire(directory);
     }
 
     /// Forgets all directories at and below `directory`.
     pub(crate) fn forget_below(&self, directory: &Path) {
         self.local.below(directory).iter().for_each(|(path, _)| self.forget(path));
+        self.spare_entries.forget_below(directory);
         self.expire_below(directory);
     }
 
@@ -286,7 +281,7 @@ impl Directories {
         let local = self.local.get(directory).filter(|it| it.saving != Saving::Impossible);
         let Some(local) = local else { return Ok(()) };
         let is_native = self.filesystem.kind(&directory.mount) == StoreKind::Directory;
-        let saved = self.write_marker(directory, local).await;
+        let saved = self.save_time(directory, local).await;
         if !saved.as_ref().is_err_and(|error| error.is_transient()) {
             self.local.finish(directory, (local, is_native || matches!(saved, Ok(true))), || {
                 self.emptied.remove(directory);
@@ -296,9 +291,8 @@ impl Directories {
         saved.map(drop)
     }
 
-    /// Updates or creates the marker if necessary, and returns whether the marker then has the
-    /// time.
-    async fn write_marker(&self, directory: &Path, local: LocalTime) -> Result<bool> {
+    /// Updates the marker if there is one, and returns whether it then has the time.
+    async fn save_time(&self, directory: &Path, local: LocalTime) -> Result<bool> {
         if directory.key.is_root() {
             return Ok(false);
         }
@@ -306,46 +300,21 @@ impl Directories {
         if let Err(error) = self.set_native_time(directory, local.time).await {
             tracing::debug!(%directory, %error, "cannot set the time of a directory");
         }
+        if self.filesystem.kind(&directory.mount) != StoreKind::Objects {
+            return Ok(false);
+        }
         let _turn = self.exclude_other_nodes(directory).await?;
-        let has_markers = self.filesystem.kind(&directory.mount) == StoreKind::Objects;
-        if has_markers {
-            match self.update_marker(directory, Some(local), Ownership::default()).await {
-                Ok(marker) => {
-                    self.set_stored(directory, &marker);
-                    return Ok(true);
-                }
-                Err(error) if error.is_transient() => return Err(error),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => tracing::debug!(%directory, %error, "cannot update a marker"),
+        match self.update_marker(directory, Some(local), Ownership::default()).await {
+            Ok(marker) => {
+                self.set_stored(directory, &marker);
+                Ok(true)
+            }
+            Err(error) if error.is_transient() => Err(error),
+            Err(error) => {
+                tracing::debug!(%directory, %error, "cannot update a marker");
+                Ok(false)
             }
         }
-        let is_needed = match has_markers && local.saving == Saving::Always {
-            true => self.exists(directory).await?,
-            false => self.emptied.contains(directory) && !self.has_keys(directory).await?,
-        };
-        let time = match is_needed {
-            true => Some(local.time),
-            false if has_markers && self.hides_removal(directory, local.time).await => None,
-            false => return Ok(false),
-        };
-        let marker = new_marker(0o755, time, self.known_ownership(directory).unwrap_or_default());
-        put_small(&self.filesystem, directory, (&[], marker.clone()), None).await?;
-        if has_markers {
-            self.set_stored(directory, &marker);
-        }
-        Ok(true)
-    }
-
-    /// Returns whether `directory` has lost an entry at `time`, and has only older files left.
-    async fn hides_removal(&self, directory: &Path, time: SystemTime) -> bool {
-        let is_older = |shown: SystemTime| shown + TIME_TOLERANCE < time;
-        if !self.emptied.contains(directory) || !self.stored_time(directory).is_none_or(is_older) {
-            return false;
-        }
-        let page = self.filesystem.leading_keys(directory, true).await;
-        // Another node may have removed or renamed the directory meanwhile.
-        page.and_then(|it| latest_time(&it)).is_some_and(is_older)
-            && self.emptied.contains(directory)
     }
 
     /// Returns whether a directory without a marker is still there. Another node may have moved it.

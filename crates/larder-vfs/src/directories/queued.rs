@@ -74,13 +74,9 @@ impl Directories {
         amended.map(|marker| self.set_stored(directory, &marker)).is_some()
     }
 
-    /// Waits for the queued changes that decide whether `directory` has a marker, or needs one.
+    /// Waits for the queued creation or removal of the marker of `directory`.
     pub(super) async fn wait_for_queued(&self, directory: &Path) -> Result<()> {
         let Some(staging) = &self.staging else { return Ok(()) };
-        let scope = match self.emptied.contains(directory) {
-            true => UploadScope::Level(&directory.mount, directory.key.as_str()),
-            false => UploadScope::Name(directory),
-        };
-        staging.wait_for_names(scope).await
+        staging.wait_for_names(UploadScope::Name(directory)).await
     }
 }

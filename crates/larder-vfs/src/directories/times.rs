@@ -39,6 +39,7 @@ use tokio::runtime;
 
 use super::{
     emptied::EmptiedDirectories,
+    keeping::SpareEntries,
     local_times::{LocalTimes, Saving},
 };
 use crate::{
@@ -69,6 +70,7 @@ pub(crate) struct Directories {
     pub(super) runtime: runtime::Handle,
     pub(super) local: LocalTimes,
     pub(crate) emptied: EmptiedDirectories,
+    pub(super) spare_entries: SpareEntries,
     /// A directory's lock is held while its marker is written or removed.
     pub(super) marker_locks: Mutex<HashMap<Path, Arc<tokio::sync::Mutex<()>>>>,
     /// The time of a directory about which the store tells nothing.
@@ -103,8 +105,6 @@ struct CachedTime {
     may_be_removed: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
-    /// How many entries may be removed before the directory is listed again.
-    spare_entries: usize,
     /// Counts the changes of the marker, so that a refresh notices one that has overtaken it.
     changes: u64,
 }
@@ -134,6 +134,7 @@ impl Directories {
             runtime: context.runtime.clone(),
             local: LocalTimes::new(context.journal.clone()),
             emptied: EmptiedDirectories::new(context.journal.clone()),
+            spare_entries: SpareEntries::default(),
             marker_locks: Mutex::default(),
             mounted,
             cache: Mutex::default(),
@@ -163,11 +164,6 @@ impl Directories {
         self.known_ownership(directory).unwrap_or_else(closed)
     }
 
-    /// Returns the time that the store has last shown for `directory`.
-    pub(super) fn stored_time(&self, directory: &Path) -> Option<SystemTime> {
-        self.cached(directory).time
-    }
-
     pub(super) fn known_ownership(&self, directory: &Path) -> Option<Ownership> {
         self.cached(directory).ownership
     }
@@ -178,23 +174,6 @@ impl Directories {
 
     pub(crate) fn may_be_removed(&self, directory: &Path) -> bool {
         self.coordinator.follows_renames() && self.cached(directory).may_be_removed
-    }
-
-    /// Counts the coming removal of `entry`, and returns whether it is the last in `directory`.
-    pub(super) async fn removes_last(&self, directory: &Path, entry: &Path) -> bool {
-        let set_spare =
-            |count| self.update(directory, |it| CachedTime { spare_entries: count, ..it });
-        if let Some(count) = self.cached(directory).spare_entries.checked_sub(1) {
-            set_spare(count);
-            return false;
-        }
-        let removed = self.removed_names(directory);
-        let Some(page) = self.filesystem.leading_keys(directory, false).await else { return false };
-        let mut names = names_in(directory, &page);
-        names.retain(|it| !removed.contains(*it));
-        // List again after an eighth of them, since other nodes may be removing entries too.
-        set_spare(names.len() / 8);
-        page.next.is_none() && names == [&entry.key.as_str()[directory.key.as_str().len()..]]
     }
 
     /// Returns whether the mode of `directory` decides about the access of other users.
@@ -225,6 +204,7 @@ impl Directories {
         let is_own = self.marker_locks.lock().get(path).is_some_and(|it| Arc::strong_count(it) > 1);
         if !is_own && self.namespace.is_object_store(path) {
             self.emptied.remove(path);
+            self.spare_entries.forget(path);
         }
         // The kernel may have attributes that this cache has dropped, as after a rename.
         self.update(&directory, |it| CachedTime {

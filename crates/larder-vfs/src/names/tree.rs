@@ -26,7 +26,8 @@ use crate::{
     write_back_policy::WriteBackPolicy,
 };
 
-/// Permission and time changes are batched for this long after a file's upload.
+/// For this long after its upload, a file counts as just saved: a copy of it needs no revalidation,
+/// and rsync's changes of its metadata are batched.
 pub(crate) const BATCH_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum length of a file name on Linux.
 pub const NAME_LENGTH_MAX: usize = 255;

@@ -85,7 +85,7 @@ impl Renames {
             return Ok(());
         }
         if !is_at_or_below(&to.directory, &from.directory) {
-            Box::pin(self.names.directories.keep_if_last(&from.directory, &from.file)).await;
+            Box::pin(self.names.directories.keep(&from.directory, &from.file)).await?;
         }
         Box::pin(self.move_entry(old, new, only_if, renamer)).await
     }

@@ -67,7 +67,10 @@ impl Renames {
         if may_be_followed || keeps_parts {
             let saved = draft.save_locked(&grant, SaveTrigger::Program).await;
             self.versions.forget_if_abandoned(draft);
-            return saved.map(|()| false);
+            saved?;
+            // The copy to the new name stores it.
+            draft.restore_write_time();
+            return Ok(false);
         }
         let moved = self.names.record_moved(draft).await?;
         let upload = draft.upload_as(&grant, to.file.clone(), only_if);

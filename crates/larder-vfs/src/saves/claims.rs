@@ -35,6 +35,13 @@ impl SavePipeline {
         None
     }
 
+    /// Waits for the `chmod` of a saved file on other nodes, and takes over what they have changed.
+    pub(super) async fn claim_metadata(&self, draft: &Draft) -> Option<MoveGuard> {
+        let claim = self.coordinator.claim(Change::Update(&draft.path())).await.ok().flatten();
+        self.versions.try_follow(draft.number).await;
+        claim
+    }
+
     async fn catch_up(&self, draft: &Draft) {
         // A log goes on if another node has truncated it, or has created it too. A shell closes a
         // descriptor of it before it appends.

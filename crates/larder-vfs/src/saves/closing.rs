@@ -33,7 +33,10 @@ use larder_client::{
 use larder_core::{Error, ErrorKind, Result};
 use larder_staging::{Draft, OpenMode};
 
-use super::{pipeline::SaveReason, state::SavePipeline};
+use super::{
+    pipeline::{SaveReason, missing_as_stale},
+    state::SavePipeline,
+};
 use crate::{
     handles::DraftHandle,
     process::{self, ProcessTask, inspect, is_denied},
@@ -53,7 +56,7 @@ impl SavePipeline {
         if closed.is_err() && !self.locks.sessions_of(request, Some(draft.number)).is_empty() {
             self.versions.forfeit(draft);
         }
-        closed
+        closed.map_err(missing_as_stale)
     }
 
     async fn close_descriptor(

@@ -7,12 +7,14 @@
 //! | `closing` | whether the close of a descriptor saves the file |
 //! | `release` | closing a handle, and saving a draft that has no writer |
 //! | `write_back` | queuing a closed draft, and saving it in its turn |
+//! | `batching` | the permissions and times that wait for rsync's rename |
 //! | `pipeline` | the steps of a save |
 //! | `claims` | the claims that a draft needs until it is saved |
 //! | `upload` | the upload, and what its outcome means for the draft |
 //! | `links` | the names that were linked to an open draft |
 //! | `state` | the parts that a save uses |
 
+mod batching;
 mod claims;
 mod closing;
 mod links;

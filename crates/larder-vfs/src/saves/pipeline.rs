@@ -47,7 +47,7 @@ impl SavePipeline {
         let save = pin!(with_grant(handle.grant.clone(), save));
         let saved = self.locks.serve_change(request, Some(handle.draft.number), save).await;
         // Programs take these two kinds to mean that the file needs no syncing, and go on.
-        saved.map_err(|error| match error.kind() {
+        saved.map_err(missing_as_stale).map_err(|error| match error.kind() {
             ErrorKind::Invalid | ErrorKind::Unsupported => {
                 Error::unavailable("the store rejected the upload").with_source(error)
             }
@@ -67,6 +67,9 @@ impl SavePipeline {
         {
             draft.mark_overwritten();
         }
+        if let SaveReason::Flush(handle) = reason {
+            self.rsync_files.record(handle);
+        }
         let trigger = reason.trigger();
         let mut _path = None;
         let mut claim = None;
@@ -78,6 +81,12 @@ impl SavePipeline {
             claim = Box::pin(self.claim_upload(draft, trigger)).await;
         }
         let uploaded = Box::pin(self.upload(draft, trigger)).await;
+        if uploaded.is_ok() && reason.is_final() && draft.has_upload_time() {
+            if claim.is_none() {
+                claim = Box::pin(self.claim_metadata(draft)).await;
+            }
+            Box::pin(self.save_write_time(draft, trigger)).await;
+        }
         drop(claim);
         match reason {
             SaveReason::Flush(_) | SaveReason::Unlock => {
@@ -113,6 +122,11 @@ impl SaveReason<'_> {
         }
     }
 
+    /// Returns whether the program has finished writing, for now.
+    fn is_final(self) -> bool {
+        matches!(self, Self::Flush(_) | Self::Unlock | Self::Background)
+    }
+
     fn has_locked_path(self) -> bool {
         self.has_claim() || matches!(self, Self::Truncation)
     }
@@ -123,10 +137,20 @@ impl SaveReason<'_> {
     }
 }
 
-/// Gives up the permissions and times of a closed draft if the store rejects them for good. The
-/// object may have been replaced, and the draft would hide it.
-pub(super) fn discard_rejected_metadata(draft: &Draft, error: Error) -> Result<()> {
-    let may_pass = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted);
+/// Returns the error of a save for a program that has the file open. `ENOENT` would tell it that
+/// it has used a wrong name.
+pub(super) fn missing_as_stale(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::NotFound => Error::stale("the file or its store is gone").with_source(error),
+        _ => error,
+    }
+}
+
+/// Gives up the permissions and times of a closed draft if the store can never take them. The call
+/// that set them has failed, or rsync's rename will. A denial may pass, as it may for data.
+fn discard_rejected_metadata(draft: &Draft, error: Error) -> Result<()> {
+    let may_pass =
+        error.is_transient() || (error.kind() == ErrorKind::Denied && !draft.is_revoked());
     if may_pass || !draft.has_only_metadata_changes() {
         return Err(error);
     }

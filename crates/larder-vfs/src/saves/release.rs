@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{Path, TaskKind};
+use larder_core::TaskKind;
 use larder_staging::{Draft, OpenMode};
 
 use super::{pipeline::SaveReason, state::SavePipeline};
@@ -160,16 +160,6 @@ impl SavePipeline {
             // On failure, the background upload retries.
             let _ = self.save(draft, SaveReason::BatchedMetadata).await;
         }
-    }
-
-    /// Returns whether new permissions and times may wait for further ones. In a cluster the next
-    /// call may come on another node, so only a name like rsync's `.NAME.XXXXXX` waits there.
-    pub(crate) fn may_batch(&self, number: u64, path: &Path) -> bool {
-        let name = path.key.as_str().rsplit('/').next().unwrap_or_default();
-        let parts = name.strip_prefix('.').and_then(|it| it.rsplit_once('.'));
-        let is_temporary = parts.is_some_and(|(_, suffix)| suffix.len() == 6);
-        self.names.is_just_saved(number, path)
-            && (self.coordinator.may_delay_saves() || is_temporary)
     }
 }
 

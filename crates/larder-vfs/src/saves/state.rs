@@ -3,6 +3,7 @@
 
 use std::{fmt::Debug, sync::Arc};
 
+use super::batching::RsyncFiles;
 use crate::{
     context::MountContext, coordinator::Coordinator, foundation::Foundation, handles::Handles,
     kernel_caches::KernelCaches, locks::FileLocks, names::Names, store::Namespace,
@@ -20,6 +21,7 @@ pub(crate) struct SavePipeline {
     pub(super) caches: Arc<KernelCaches>,
     pub(super) versions: Arc<Versions>,
     pub(super) locks: Arc<FileLocks>,
+    pub(super) rsync_files: RsyncFiles,
 }
 
 impl SavePipeline {
@@ -39,6 +41,7 @@ impl SavePipeline {
             caches: Arc::clone(caches),
             versions: Arc::clone(versions),
             locks: Arc::clone(locks),
+            rsync_files: RsyncFiles::default(),
         })
     }
 }

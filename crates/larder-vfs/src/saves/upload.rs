@@ -49,6 +49,9 @@ impl SavePipeline {
         // Permissions and times belong to the version that another writer has replaced.
         if saved.as_ref().is_err_and(is_outdated) && draft.has_only_metadata_changes() {
             draft.discard_metadata_changes();
+            if self.namespace.is_object_store(&path) {
+                self.names.drafts_of(&path)?.displace(draft);
+            }
             return Ok(());
         }
         // A file that was uploaded while it was written has taken the time of its object.
@@ -70,7 +73,7 @@ impl SavePipeline {
             // access key with that user's name is granted permission.
             let reason = "the user who wrote it no longer has permission to write there";
             if trigger == SaveTrigger::Background
-                && !draft.has_only_metadata_changes()
+                && (draft.is_queued() || !draft.has_only_metadata_changes())
                 && draft.keep_aside(reason)
             {
                 self.names.drafts_of(&path)?.remove(draft);
@@ -92,6 +95,20 @@ impl SavePipeline {
             }
             saved => saved,
         }
+    }
+
+    /// Stores the time of the last write of a file whose upload began long before that. The data is
+    /// stored already, so a failure does not fail the save. The caller keeps other nodes out.
+    pub(super) async fn save_write_time(&self, draft: &Arc<Draft>, trigger: SaveTrigger) {
+        let Some(restored) = draft.restore_write_time() else { return };
+        if let Err(error) = self.upload(draft, trigger).await
+            && !error.is_transient()
+        {
+            let path = draft.path();
+            tracing::warn!(%path, %error, "cannot store the time of a large file's last write");
+            draft.keep_upload_time(restored);
+        }
+        self.caches.kernel.expire_attributes(draft.number);
     }
 
     /// Records that an upload of `draft` has created a new version at `path`.

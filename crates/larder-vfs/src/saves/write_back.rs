@@ -10,10 +10,7 @@ use std::sync::Arc;
 use larder_core::{Result, TaskKind};
 use larder_staging::{Draft, SaveTrigger};
 
-use super::{
-    pipeline::{SaveReason, discard_rejected_metadata},
-    state::SavePipeline,
-};
+use super::{pipeline::SaveReason, state::SavePipeline};
 use crate::{handles::DraftHandle, inodes::Inode};
 
 impl SavePipeline {
@@ -80,7 +77,9 @@ impl SavePipeline {
     pub(super) async fn save_in_turn(&self, draft: &Arc<Draft>) -> Result<()> {
         let Some(turn) = draft.wait_for_turn().await else { return Ok(()) };
         let uploaded = Box::pin(self.upload(draft, SaveTrigger::Background)).await;
-        let uploaded = uploaded.or_else(|error| discard_rejected_metadata(draft, error));
+        if uploaded.is_ok() {
+            Box::pin(self.save_write_time(draft, SaveTrigger::Background)).await;
+        }
         turn.finish(draft.path(), &uploaded);
         uploaded
     }

@@ -1,0 +1,201 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Stores the new owners, permissions and times of a file. In an object store, that copies the file
+//! onto itself.
+
+use std::sync::Arc;
+
+use larder_client::write::CopyRequest;
+use larder_core::{FileStatus, Owners, Ownership, Path, PosixMetadata, Result, StoreKind};
+use larder_staging::{Draft, Lineage, StatFields};
+
+use super::setattr::StoredChanges;
+use crate::{
+    coordinator::Change,
+    inodes::{Inode, UsePosixMetadata},
+    refusal::is_outdated,
+    saves::SaveReason,
+    vfs::Vfs,
+};
+
+impl Vfs {
+    /// Changes the metadata of a draft, and saves it unless that will happen anyway.
+    pub(super) async fn set_draft_metadata(
+        &self,
+        draft: &Arc<Draft>,
+        changes: StoredChanges,
+    ) -> Result<()> {
+        self.set_access_of_base(draft, changes).await?;
+        let earlier = draft.metadata_to_restore();
+        draft.set_metadata(changes.permissions, changes.modified);
+        draft.set_ownership(changes.ownership);
+        if draft.is_queued() {
+            return draft.record_metadata().inspect_err(|_| draft.restore_metadata(earlier));
+        }
+        // A writer does not prove that a close will follow, because the kernel releases a file
+        // only after its last close has returned.
+        let is_finished = draft.has_no_writer() || draft.is_pending();
+        let is_due = match draft.has_only_metadata_changes() {
+            true => !self.saves.may_batch(draft.number, &draft.path()),
+            false => is_finished,
+        };
+        if !is_due {
+            return Ok(());
+        }
+        self.saves.save(draft, SaveReason::Call).await.inspect_err(|error| {
+            // After a transient error the store may have the change, so the save is repeated.
+            if !error.is_transient() && draft.has_only_metadata_changes() {
+                draft.restore_metadata(earlier);
+            }
+        })
+    }
+
+    /// Gives new owners and permissions to the stored version of a file that is being written. That
+    /// version stays if the unsaved data is set aside, and must not get its old mode back.
+    async fn set_access_of_base(&self, draft: &Arc<Draft>, changes: StoredChanges) -> Result<()> {
+        let path = &draft.path();
+        let changes_to = |base: &FileStatus| {
+            let stored = self.names.defaults.stat(base, UsePosixMetadata::Yes).permissions;
+            let mut permissions = changes.permissions.filter(|it| *it != stored);
+            let mut ownership = Ownership { accessed: None, ..changes.ownership };
+            // A mode that is meant for new content must not reveal the old content.
+            if draft.began_empty() {
+                permissions = permissions.filter(|it| it & !stored == 0);
+                ownership = Ownership::default();
+            }
+            let access = StoredChanges { permissions, modified: None, ownership, ..changes };
+            (permissions.is_some() || !ownership.is_empty()).then_some(access)
+        };
+        if !draft.is_linked()
+            || draft.is_displaced()
+            || draft.is_queued()
+            || draft.is_pending()
+            || self.namespace.filesystem.kind(&path.mount) == StoreKind::Hdfs
+            || draft.unsaved_base().as_ref().and_then(changes_to).is_none()
+        {
+            return Ok(());
+        }
+        let _turn = self.coordinator.claim(Change::Update(path)).await?;
+        self.versions.try_follow(draft.number).await;
+        let _lock = draft.operation_lock.lock().await;
+        let base = draft.unsaved_base().filter(|_| draft.path() == *path);
+        let Some((base, access)) = base.and_then(|it| changes_to(&it).map(|access| (it, access)))
+        else {
+            return Ok(());
+        };
+        let copy = async {
+            let current = self.namespace.revalidate(path, &base).await?;
+            self.copy_with_metadata(path, current, access).await
+        };
+        match copy.await {
+            Ok(copy) => draft.replace_base(&base, copy),
+            // The save deals with the other writer's file.
+            Err(error) if is_outdated(&error) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Changes the metadata of a stored version.
+    pub(super) async fn set_stored_metadata(
+        &self,
+        number: u64,
+        path: &Path,
+        status: &FileStatus,
+        changes: StoredChanges,
+    ) -> Result<()> {
+        self.names.drafts_of(path)?;
+        let requested = self.stat_after(status, changes);
+        if requested == self.names.defaults.stat(status, UsePosixMetadata::Yes)
+            && changes.ownership.is_empty()
+        {
+            return Ok(());
+        }
+        if self.context.begin_change()
+            && self.rebind_if_applied(number, path, (requested, changes.ownership)).await
+        {
+            return Ok(());
+        }
+        // The copy names this version. Only another node's metadata would not change that.
+        let is_known = self.names.is_just_saved(number, path)
+            && status.attributes.is_some()
+            && !self.coordinator.follows_edits();
+        let current = match is_known {
+            true => status.clone(),
+            false => self.namespace.revalidate(path, status).await?,
+        };
+        match self.copy_with_metadata(path, current, changes).await {
+            Ok(copy) => self.names.inodes.rebind(number, Inode::File(path.clone(), copy)),
+            Err(error) => {
+                if !error.is_transient()
+                    || !self.rebind_if_applied(number, path, (requested, changes.ownership)).await
+                {
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the version `status` onto itself with `changes`, and returns the copy.
+    async fn copy_with_metadata(
+        &self,
+        path: &Path,
+        status: FileStatus,
+        changes: StoredChanges,
+    ) -> Result<FileStatus> {
+        let requested = self.stat_after(&status, changes);
+        let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
+        // Send only the changed values to a store backed by a directory. It keeps permissions and
+        // times natively, with more precision than Larder's metadata has.
+        let (permissions, modified) = match self.namespace.is_object_store(path) {
+            true => (
+                Some(requested.permissions).filter(|_| !status.is_link()),
+                Some(requested.modified),
+            ),
+            false => (changes.permissions, changes.modified),
+        };
+        PosixMetadata { permissions, modified }.apply_to(&mut attributes);
+        changes.ownership.apply_to(&mut attributes);
+        let uri = self.names.uri_of(path);
+        let lineage = Lineage::of(&uri, &status);
+        lineage.apply_to(&uri, &mut attributes);
+        if self.coordinator.follows_edits() && self.namespace.is_object_store(path) {
+            lineage.apply_to_update(&uri, &mut attributes);
+        }
+        let attributes = Some(attributes);
+        let source = Some(status);
+        let request =
+            CopyRequest { attributes, source, ..CopyRequest::new(path.clone(), path.clone()) };
+        Ok(self.namespace.copy(request).await?.copy)
+    }
+
+    /// Returns what `stat` shows of the version `status` once it has `changes`.
+    fn stat_after(&self, status: &FileStatus, changes: StoredChanges) -> StatFields {
+        let now = self.names.defaults.stat(status, UsePosixMetadata::Yes);
+        StatFields {
+            length: now.length,
+            permissions: changes.permissions.unwrap_or(now.permissions),
+            modified: changes.modified.unwrap_or(now.modified),
+        }
+    }
+
+    /// Returns whether a copy whose response was lost has given the file the `requested` metadata.
+    /// In some stores it has then changed the version, which the inode follows.
+    async fn rebind_if_applied(
+        &self,
+        number: u64,
+        path: &Path,
+        (requested, ownership): (StatFields, Ownership),
+    ) -> bool {
+        let has_ownership = |it: &FileStatus| {
+            let mut attributes = it.attributes.clone().unwrap_or_default();
+            let before = Ownership::of(&attributes, Owners::Larder);
+            ownership.apply_to(&mut attributes);
+            before == Ownership::of(&attributes, Owners::Larder)
+        };
+        let found = self.namespace.revalidated_status(path).await.ok().filter(has_ownership);
+        let found =
+            found.filter(|it| self.names.defaults.stat(it, UsePosixMetadata::Yes) == requested);
+        found.map(|it| self.names.inodes.rebind(number, Inode::File(path.clone(), it))).is_some()
+    }
+}
