@@ -178,6 +178,30 @@ def test_users_of_the_mount_have_the_rights_of_their_keys(make_larder, bucket, s
     assert sorted(stored()) == ["team/ana/e/", "team/ana/e/new", *FILES[1:]]
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become other users")
+def test_a_user_with_a_key_on_one_node_is_restricted_on_all(make_cluster):
+    cluster = make_cluster(0, mounted=True)
+    nodes = []
+    for setting in ["", 'users = { 1001 = "ana" }', 'key = "all"']:
+        cluster.more = f"[fuse]\nallow_other = true\n{setting}"
+        nodes.append(cluster.add())
+    cluster.agree()
+    plain, configured, with_default = nodes
+    give(plain, "ana", [allow("s3:GetObject", "lake/team/ana/*")]), give(plain, "all", [allow("*")])
+
+    def may(node, user, command, key):
+        return subprocess.run([command, f"lake/{key}"], cwd=node.fuse, user=user, capture_output=True).returncode == 0
+
+    for node in plain, with_default:
+        assert may(node, 1002, "cat", FILES[2]), "which also fills the kernel's caches"
+        assert [may(node, 1001, *it) for it in [("cat", FILES[0]), ("cat", FILES[2]), ("stat", FILES[2])]] == [True, False, False]
+    configured.stop(), plain.stop(), plain.start()
+    assert not may(plain, 1001, "cat", FILES[2]), "while the node with the table is away"
+    configured.config = configured.config.replace("1001", "1003")
+    configured.start()
+    until(lambda: may(plain, 1001, "cat", FILES[2]))
+
+
 def test_a_key_keeps_to_its_limits(larder, origin, bucket, proxy):
     for at in range(12):
         origin.s3.put_object(Bucket=bucket, Key=str(at), Body=bytes(1 << 20))

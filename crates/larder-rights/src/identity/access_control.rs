@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -28,6 +28,9 @@ pub struct DefaultKeys {
     pub users: BTreeMap<u32, String>,
 }
 
+/// The names of the keys that the nodes of a cluster assign to each uid.
+pub(crate) type UserKeys = BTreeMap<u32, Vec<String>>;
+
 /// The current named keys and owner credentials. Resolves callers to identities.
 #[derive(Debug)]
 pub struct AccessControl {
@@ -35,6 +38,9 @@ pub struct AccessControl {
     keys: RwLock<Arc<KeySet>>,
     generation: AtomicU64,
     default_keys: OnceLock<DefaultKeys>,
+    cluster_users: RwLock<UserKeys>,
+    /// Whether `cluster_users` has any, so that an unrestricted mount takes no lock.
+    has_cluster_users: AtomicBool,
     snapshots: Arc<RwLock<HashSet<String>>>,
     /// Held while the next generation is built.
     editing: Mutex<()>,
@@ -64,6 +70,8 @@ impl AccessControl {
             keys: RwLock::default(),
             generation: AtomicU64::default(),
             default_keys: OnceLock::new(),
+            cluster_users: RwLock::default(),
+            has_cluster_users: AtomicBool::default(),
             snapshots: Arc::default(),
             editing: Mutex::default(),
         }
@@ -153,16 +161,41 @@ impl AccessControl {
         self.keys().owners.clone()
     }
 
-    /// Returns whether users of the FUSE mount have individual permissions.
+    /// Returns the keys that this node's configuration assigns to users, once it has been set.
+    pub(crate) fn configured_users(&self) -> Option<&BTreeMap<u32, String>> {
+        self.default_keys.get().map(|it| &it.users)
+    }
+
+    /// Replaces the keys that all nodes together assign to users.
+    pub(crate) fn set_cluster_users(&self, users: UserKeys) {
+        let mut current = self.cluster_users.write();
+        self.has_cluster_users.store(!users.is_empty(), Ordering::Release);
+        *current = users;
+    }
+
+    /// Returns whether any node of the cluster assigns a key to a user of the FUSE mount.
+    pub fn has_cluster_users(&self) -> bool {
+        self.has_cluster_users.load(Ordering::Acquire)
+    }
+
+    /// Returns whether this node's configuration gives users of the FUSE mount their own keys.
     pub fn has_per_user_keys(&self) -> bool {
         self.default_keys.get().is_some_and(|it| !it.users.is_empty())
     }
 
     /// Returns the identity of a FUSE user; `None` means full access.
+    ///
+    /// The key that this node's configuration selects applies, and so does each key that another
+    /// node assigns to that user. Another node can therefore only take rights away.
     pub fn user_identity(&self, user: u32) -> Option<Arc<Identity>> {
         let DefaultKeys { mount, users, .. } = self.default_keys.get()?;
-        let name = users.get(&user).or(mount.as_ref()).map(String::as_str);
-        name.or((!users.is_empty()).then_some("")).map(|name| self.named_identity(name))
+        let own = users.get(&user).or(mount.as_ref()).map(String::as_str);
+        let own = own.or((!users.is_empty()).then_some(""));
+        let cluster = self.has_cluster_users().then(|| self.cluster_users.read());
+        let others = cluster.iter().filter_map(|it| it.get(&user)).flatten().map(String::as_str);
+        let names = own.into_iter().chain(others.filter(|it| Some(*it) != own));
+        let mut identities = names.map(|name| self.named_identity(name));
+        Some(with_further(identities.next()?, identities.collect()))
     }
 
     /// Returns the identity for unsigned requests; `None` means full access.
@@ -208,8 +241,9 @@ impl AccessControl {
 
     /// Resolves `identity` against the current keys. Returns `None` if they have not changed.
     pub fn refresh(&self, identity: &Identity) -> Option<Arc<Identity>> {
-        (identity.generation < self.generation())
-            .then(|| self.find(identity.auth_method.clone(), identity.session.clone()))
+        let find = |it: &Identity| self.find(it.auth_method.clone(), it.session.clone());
+        let further = || identity.further.iter().map(|it| find(it)).collect();
+        (identity.generation < self.generation()).then(|| with_further(find(identity), further()))
     }
 
     fn find(&self, auth_method: AuthMethod, session: Option<Arc<ParsedSession>>) -> Arc<Identity> {
@@ -245,6 +279,13 @@ impl AccessControl {
             key: key.filter(|_| !keys.is_suspended).cloned(),
             is_suspended: keys.is_suspended,
             session,
+            further: Vec::new(),
         })
     }
+}
+
+/// Returns `identity`, restricted by the keys of `further` too.
+fn with_further(mut identity: Arc<Identity>, further: Vec<Arc<Identity>>) -> Arc<Identity> {
+    Arc::make_mut(&mut identity).further = further;
+    identity
 }

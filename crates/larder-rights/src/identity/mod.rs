@@ -20,6 +20,7 @@ use crate::{
     policy::{PolicyEnvironment, ROLE},
     session::Session,
 };
+pub(crate) use access_control::UserKeys;
 pub use access_control::{AccessControl, DefaultKeys};
 
 /// A named key with its parsed policy and its rate limiters.
@@ -47,6 +48,8 @@ pub struct Identity {
     /// The key that assumed this identity's key as a role. Only set if its permission to do so
     /// depends on the current time.
     timed_assumer: Option<Arc<NamedKey>>,
+    /// The keys that other nodes assign to the same FUSE user. Each must allow a request too.
+    further: Vec<Arc<Identity>>,
 }
 
 /// The session of temporary credentials, with its policy parsed.
@@ -185,6 +188,10 @@ impl Identity {
                 statement: Some("the place of snapshots".into()),
             };
         }
+        let mut further = self.further.iter().map(|it| it.authorize(request, context, store_decides));
+        if let Some(denial) = further.find(|it| !it.allowed) {
+            return denial;
+        }
         let (mount, environment) = self.environment(request.mount, context);
         let request = &AccessRequest { mount, ..*request };
         let decision = match (&self.auth_method, self.key()) {
@@ -220,7 +227,8 @@ impl Identity {
     }
 
     fn policies(&self) -> impl Iterator<Item = &Policy> {
-        self.key().map(|key| &key.policy).into_iter().chain(self.session_policy())
+        let keys = self.key().into_iter().chain(self.further.iter().filter_map(|it| it.key()));
+        keys.map(|key| &key.policy).chain(self.session_policy())
     }
 
     /// Returns whether the identity may access anything below `directory`, which is empty or ends
@@ -229,6 +237,7 @@ impl Identity {
         let is_known = self.key.is_some() || matches!(self.auth_method, AuthMethod::Owner);
         let (mount, environment) = self.environment(mount, context);
         is_known
+            && self.further.iter().all(|it| it.key.is_some())
             && !self.has_lapsed(environment.now)
             && self.policies().all(|it| it.has_access_below(mount, directory, environment))
     }

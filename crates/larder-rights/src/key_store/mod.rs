@@ -2,8 +2,9 @@
 //! The named keys and purges of a cluster, as one replicated map.
 //!
 //! A key is an entry under its name (`record`, `keys`). A purge is an entry without a value under
-//! its path, which starts with a slash (`purge`). `larder_replication` stores, merges and
-//! distributes the entries; this module puts them into effect.
+//! its path, which starts with a slash (`purge`). The keys of the mount's users are entries too
+//! (`users`). `larder_replication` stores, merges and distributes the entries; this module puts
+//! them into effect.
 //!
 //! Locking: every change to a key is made with `records` locked, so that the two always agree.
 
@@ -12,6 +13,7 @@ mod legacy;
 mod membership;
 mod purge;
 mod record;
+mod users;
 
 use std::{
     collections::BTreeMap,
@@ -125,6 +127,12 @@ impl ReplicatedKeyStore {
     /// Fails if a pending purge fails.
     pub async fn catch_up(&self) -> Result<()> {
         self.fetch_changes().await;
+        let users = self.publish_users()?;
+        if !users.is_empty() {
+            for node in self.replicator.confirm(MAP, &users, None).await.unconfirmed() {
+                tracing::warn!(node, "a node has not confirmed the change of fuse.users yet");
+            }
+        }
         let done = self.run_pending_purges().await;
         if self.pending_purges().is_empty() { Ok(()) } else { done }
     }
@@ -139,6 +147,9 @@ impl ReplicatedKeyStore {
         loop {
             self.clock.tick(PURGE_CHECK_INTERVAL).await;
             self.record_peer_addresses();
+            if let Err(error) = self.publish_users() {
+                tracing::debug!(%error, "failed to share fuse.users");
+            }
             if let Err(error) = self.run_pending_purges().await {
                 tracing::debug!(%error, "failed to run pending purges or save the key store");
             }
@@ -159,7 +170,7 @@ impl ReplicatedKeyStore {
         entries: impl Iterator<Item = (&'a String, &'a Arc<Entry>)>,
     ) {
         let previous = cache_quotas(records);
-        for (name, entry) in entries {
+        for (name, entry) in entries.filter(|(name, _)| !name.starts_with(users::PREFIX)) {
             records.remove(name);
             match entry.parse() {
                 Some(key) => drop(records.insert(name.clone(), Arc::new(key))),
@@ -173,7 +184,9 @@ impl ReplicatedKeyStore {
         if let Some(target) = self.purge_target.get().filter(|_| quotas != previous) {
             target.set_quotas(quotas);
         }
-        self.rights.set(records.iter().map(|(name, key)| (name.as_str(), key)));
+        let keys = records.iter().map(|(name, key)| (name.as_str(), key));
+        self.rights.set(keys);
+        self.rights.set_cluster_users(users::assignments(&self.map.snapshot()));
     }
 }
 

@@ -47,10 +47,11 @@ impl Names {
         if self.context.callers.key.is_some() {
             return ttl.min(MOUNT_TTL);
         }
-        if rights.has_per_user_keys() {
+        let NamespaceSettings { allows_others, .. } = self.namespace.settings;
+        if rights.has_per_user_keys() || (allows_others && rights.has_cluster_users()) {
             return Duration::ZERO;
         }
-        rights.user_identity(0).map_or(ttl, |_| ttl.min(MOUNT_TTL))
+        rights.user_identity(self.defaults.uid).map_or(ttl, |_| ttl.min(MOUNT_TTL))
     }
 
     /// Returns the parent directory of `name`, or `None` for the root.

@@ -102,7 +102,8 @@ impl Resolver {
             self.namespace.filesystem.discover(mount.as_str()).await?;
         }
         if !self.names.is_restricted(&current_grant()) {
-            return self.resolve(name).await;
+            let found = self.resolve(name).await?;
+            return Ok(ResolvedEntry { ttl: self.names.shared_ttl(found.ttl), ..found });
         }
         let LookupGrant { grant, shows_file } = Box::pin(self.names.authorize_lookup(name)).await?;
         match Box::pin(with_grant(grant, self.resolve(name))).await? {

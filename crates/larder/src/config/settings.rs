@@ -184,7 +184,7 @@ settings! {
         /// full access.
         key: Option<String>,
         /// Named keys by UID, such as `{ 1000 = "ana" }`. Other users get the permissions of `key`,
-        /// or no access if that is unset.
+        /// or no access if that is unset. The listed users are restricted on every node.
         users: Option<BTreeMap<String, String>>,
     }
 }
