@@ -2,8 +2,9 @@
 //! Owners, file types and the upper mode bits as object user metadata, in the format of rclone and
 //! s3fs: `uid` and `gid` in decimal, `mode` in octal, and `rdev` in hexadecimal.
 //!
-//! Other tools record the owners of whatever machine they ran on, and enforcing those would lock
-//! users out. So `larderposix` lists the fields that were set through a mount of Larder.
+//! Other tools record the owners of whatever machine they ran on, and enforcing those could lock
+//! the only user of a mount out. So `larderposix` lists the fields that were set through a mount of
+//! Larder.
 
 use std::time::SystemTime;
 
@@ -12,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::{Attributes, posix};
 
 const OWN_FIELDS: &str = "larderposix";
+/// The store-specific field with the real `UID:GID:MODE` of a local file or directory, in decimal.
+/// It describes one stored file, so no copy carries it.
+const NATIVE: &str = "native-ownership";
 
 /// Which of the stored owners and upper mode bits a mount shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -55,6 +59,24 @@ impl Ownership {
         let mode = value("mode").and_then(posix::mode);
         let accessed = value("atime").and_then(posix::time);
         Self { uid: id("uid"), gid: id("gid"), mode, device, accessed }
+    }
+
+    /// Fills the missing fields with the real owners and mode that a local directory reports.
+    #[must_use]
+    pub fn or_native(self, attributes: &Attributes, owners: Owners) -> Self {
+        let native = attributes.field(NATIVE).filter(|_| owners != Owners::Off);
+        let mut values = native.unwrap_or_default().split(':').map(|it| it.parse().ok());
+        let mut next = || values.next().flatten();
+        Self { uid: self.uid.or(next()), gid: self.gid.or(next()), mode: self.mode.or(next()), ..self }
+    }
+
+    /// Reports these owners and this mode as the real ones, for [`Self::or_native`].
+    pub fn report_as_native(&self, attributes: &mut Attributes) {
+        if !self.is_empty() {
+            let text = |value: Option<u32>| value.map(|it| it.to_string()).unwrap_or_default();
+            let value = [self.uid, self.gid, self.mode].map(text).join(":");
+            attributes.passed_on.push((NATIVE.to_owned(), value));
+        }
     }
 
     /// Returns whether no field is set.

@@ -24,10 +24,8 @@ pub struct Settings {
     pub allow_other: bool,
     /// Whether the kernel may directly read files that are completely cached on this machine.
     pub passthrough: Passthrough,
-    /// Whether read-only mounts also show symlinks, permissions and times.
-    pub metadata: bool,
-    /// Which owners and upper mode bits are shown.
-    pub owners: Owners,
+    /// Which owners and upper mode bits are shown. See [`Self::shown_owners`] for the default.
+    pub owners: Option<Owners>,
     /// The mount that holds the trash. Defaults to the writable mount, if there is exactly one.
     pub trash: Option<String>,
     /// How the file system appears on this machine.
@@ -59,6 +57,14 @@ pub struct Settings {
     /// Without it, a kernel before Linux 6.18 caches no writable name, and keeps all inodes.
     #[serde(skip)]
     pub name_helper: Option<NameHelperCommand>,
+}
+
+impl Settings {
+    /// Returns which owners apply. Those that other tools have stored keep other users out, but
+    /// could only lock out the single user of a private mount.
+    pub fn shown_owners(&self) -> Owners {
+        self.owners.unwrap_or(if self.allow_other { Owners::All } else { Owners::Larder })
+    }
 }
 
 /// The subcommand of this program that passes its argument and its input to [`crate::drop_names`].
@@ -96,8 +102,7 @@ impl Default for Settings {
             operation_timeout_s: const { NonZeroU16::new(60).expect("60 is not zero") },
             allow_other: false,
             passthrough: Passthrough::Auto,
-            metadata: false,
-            owners: Owners::Larder,
+            owners: None,
             trash: None,
             view: View::default(),
             staging: None,

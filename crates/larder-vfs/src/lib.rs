@@ -60,7 +60,6 @@ mod handles;
 mod inodes;
 mod kernel;
 mod kernel_caches;
-mod link_discovery;
 mod listener;
 mod listing;
 mod lock_calls;

@@ -12,7 +12,6 @@ use rustix::fs::Access;
 use crate::{
     inodes::{Entry, Inode, Link, Stat, abandoned, status_of_peer_draft},
     kernel_caches::SystemCall,
-    link_discovery::is_a_link,
     names::{EntryLocation, EntryName, NAME_LENGTH_MAX},
     refusal::{forgotten, too_long, unmounted},
     rename_locks::{Intent, LockGuard},
@@ -48,14 +47,8 @@ impl Vfs {
                 self.count_waits_for(name);
             }
             let resolved = resolved?;
-            match &resolved.inode {
-                Inode::Directory(path) => {
-                    Box::pin(self.resolver.prefetcher.refresh_time(path)).await
-                }
-                Inode::File(path, status) if self.namespace.is_link_object(path, status) => {
-                    self.record_link(path);
-                }
-                _ => {}
+            if let Inode::Directory(path) = &resolved.inode {
+                Box::pin(self.resolver.prefetcher.refresh_time(path)).await;
             }
             Ok(resolved)
         });
@@ -215,15 +208,6 @@ impl Vfs {
                 Box::pin(self.resolver.prefetcher.refresh_time(path)).await;
                 let stat = self.caches.stat_of(request, number, &inode);
                 return Box::pin(self.resolver.show_removal(request, stat)).await;
-            }
-            // The name was looked up before its mount was known to have links. If the store fails,
-            // the caller may have the file open, and gets what is known.
-            Inode::File(path, status)
-                if !self.namespace.shows_posix(path)
-                    && self.namespace.needs_attributes(path, status)
-                    && Box::pin(self.turns_out_link(path, status)).await.unwrap_or(false) =>
-            {
-                return Err(is_a_link());
             }
             _ => {}
         }

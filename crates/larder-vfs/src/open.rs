@@ -16,7 +16,6 @@ use crate::{
     handles::{ChangeCount, DRAFT_HANDLE_BASE, DraftHandle, PendingOpen},
     inodes::{Entry, Inode, PeerDraftId},
     kernel_caches::SystemCall,
-    link_discovery::is_a_link,
     names::{EntryAction, EntryName},
     open_retry::{Pin, is_read_only},
     refusal::busy,
@@ -233,17 +232,8 @@ impl Vfs {
             }
         };
         let path = opening.stored.handle.path();
-        let status = opening.stored.handle.status();
-        let is_unread = !self.names.inodes.has_pages(number);
-        if is_unread || filesystem.is_writable(&path.mount) {
+        if !self.names.inodes.has_pages(number) || filesystem.is_writable(&path.mount) {
             self.handles.files.hold_if_small(&opening).await?;
-        }
-        // The response to that read has brought the attributes.
-        if is_unread
-            && !self.namespace.shows_posix(path)
-            && self.turns_out_link(path, status).await?
-        {
-            return Err(is_a_link());
         }
         let handle = request.id.number();
         let backing = opening.confirm(handle);

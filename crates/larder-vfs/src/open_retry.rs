@@ -256,8 +256,7 @@ impl Vfs {
         name: &EntryName,
     ) -> Result<ResolvedEntry> {
         let attempt = || async move {
-            // A link may lead to another, on any mount, and there is no further retry to find that.
-            let resolved = self.identify(self.resolver.lookup_visible(name).await?).await?;
+            let resolved = self.resolver.lookup_visible(name).await?;
             match self.pin(request, &resolved.inode).await {
                 Ok(Some(inode)) => Ok(ResolvedEntry { inode, ttl: Duration::ZERO }),
                 Err(error) if is_outdated(&error) => Err(error),

@@ -48,8 +48,6 @@ pub struct VfsParts {
     pub keep_free_percent: u32,
     /// The access key whose rights apply to every program, whatever its user.
     pub key: Option<Arc<str>>,
-    /// Whether read-only mounts also show symlinks, permissions and times.
-    pub always_show_posix: bool,
     /// Which owners and upper mode bits are shown.
     pub owners: Owners,
     /// Whether other users than that of Larder can use the mount.
@@ -102,11 +100,10 @@ impl VfsParts {
     }
 
     pub(crate) fn namespace(&self) -> Namespace {
-        let Self { always_show_posix, owners, allows_others, is_id_mappable, .. } = *self;
+        let Self { owners, allows_others, is_id_mappable, .. } = *self;
         let can_write = self.staging.is_some();
         let settings = NamespaceSettings {
             can_write,
-            always_show_posix,
             owners,
             allows_others,
             is_id_mappable,

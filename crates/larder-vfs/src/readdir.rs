@@ -177,12 +177,10 @@ impl ReaddirPage {
         };
         let ttl = match &inode {
             // Listings carry no types, permissions or times, so force a lookup to get them.
-            Inode::File(path, status) if self.vfs.namespace.needs_attributes(path, status) => {
-                Duration::ZERO
-            }
+            Inode::File(..) => Duration::ZERO,
             // A lookup gets the time, and tells a directory from an object that is being removed.
             Inode::Directory(path)
-                if self.vfs.names.directories.time_source(path) == TimeSource::Markers =>
+                if self.vfs.names.directories.time_source(path) == TimeSource::Always =>
             {
                 Duration::ZERO
             }

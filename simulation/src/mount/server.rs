@@ -305,7 +305,6 @@ impl Server {
             staging: Some(self.staging.clone()),
             keep_free_percent: 0,
             key: None,
-            always_show_posix: false,
             owners: Default::default(),
             allows_others: false,
             is_id_mappable: false,

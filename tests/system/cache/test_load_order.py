@@ -150,7 +150,7 @@ def test_a_cluster_asks_once_for_each_file(make_cluster, origin, bucket, proxy, 
     assert sorted(asked(proxy)) == sorted(("GET", name) for name in [*names, "none.jpg"])
 
 
-def test_a_load_of_metadata_spares_the_mount_its_lookups(minio, samples, counted, larder_on, tmp_path):
+def test_a_load_of_metadata_spares_the_mount_its_listings(minio, samples, counted, larder_on, tmp_path):
     mounts, environment = {"lake": f"s3://{samples[0].bucket}"}, {"AWS_ENDPOINT_URL": counted.url}
     larder = larder_on(minio, mounts, environment=environment, fuse=tmp_path / "mnt")
     larder.start()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""On a writable mount, a cold file's metadata and content come from one request."""
+"""On the mount, a cold file's metadata and content come from one request."""
 
 import concurrent.futures
 import json
@@ -43,6 +43,22 @@ def test_an_epoch_costs_one_request_for_each_file(site, is_shuffled, threads):
     assert len(FILES) <= cold <= (1 if is_shuffled else 1.2) * len(FILES)
     assert epoch(site, lake, keys, threads) == 0
     assert {(lake / key).stat().st_mode for key in keys} == {0o100640}
+
+
+@pytest.mark.parametrize("size", [100, 20_000, 2 << 20])
+def test_a_first_epoch_on_a_read_only_mount_gets_the_modes_with_the_content(site, size):
+    files = {f"set/{folder}/{at}": os.urandom(size) for folder in range(4 if size < 1 << 20 else 1) for at in range(30)}
+    for key, content in files.items():
+        site.server.s3.put_object(Bucket=site.bucket, Key=key, Body=content, Metadata={"mode": "0100640"})
+    # A prefetch that starts at the same instant as a read repeats its request.
+    rule = '[[rules]]\npath = "/lake"\nprefetch = false\n'
+    lake = site.node(settings=rule, writable=False).fuse / "lake"
+    os.listdir(lake), site.proxy.reset()
+    keys = [os.path.relpath(f"{top}/{name}", lake) for top, _, names in os.walk(lake / "set") for name in names]
+    random.Random(7).shuffle(keys)
+    assert {key: (lake / key).read_bytes() for key in keys} == files
+    assert {(lake / key).stat().st_mode for key in keys} == {0o100640}
+    assert site.proxy.requests() < 1.2 * len(files), site.proxy.stats()
 
 
 def test_read_ahead_joins_a_lookup_that_is_in_flight(site):

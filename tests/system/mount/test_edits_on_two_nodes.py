@@ -57,6 +57,31 @@ def test_an_open_file_sees_appends_and_edits_but_no_replacement(nodes, paths, mo
             assert read(file) == b"ONE t"
 
 
+@pytest.mark.parametrize("size", [3, 1 << 20], ids=["small", "passthrough"])
+def test_an_open_file_on_a_read_only_mount_sees_appends(make_cluster, size):
+    cluster = make_cluster(0, mounted=True)
+    cluster.more = "writable = true"
+    writer = cluster.add()
+    cluster.more = ""
+    reader = cluster.add()
+    cluster.agree()
+    theirs, own, content = writer.fuse / "lake/f", reader.fuse / "lake/f", os.urandom(size)
+    theirs.write_bytes(content)
+    reader.cli("load", "/lake/f", "--everywhere")
+    assert own.read_bytes() == content
+    with open(own, "rb") as file:
+        for line in b"one", b"two":
+            write(theirs, "ab", line)
+            content += line
+            assert read(file) == own.read_bytes() == content
+            assert os.fstat(file.fileno()).st_ino == own.stat().st_ino
+        for change in lambda: own.chmod(0o600), lambda: write(own, "ab", b"x"):
+            with pytest.raises(OSError, match="Read-only"):
+                change()
+    theirs.write_bytes(b"other")
+    until(lambda: own.read_bytes() == b"other")
+
+
 def test_a_closed_file_keeps_its_inode_number(paths):
     paths[0].write_bytes(b"0")
     inodes = set()

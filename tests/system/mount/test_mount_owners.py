@@ -73,10 +73,49 @@ def test_a_mounted_directory_keeps_owners_and_modes(top, larder_on, minio):
     assert trace(steps[-1:], node.fuse / "lake") == trace(steps[-1:], top / "local")
 
 
-def test_the_real_mode_of_a_directory_locks_nobody_out(top, larder_on, minio):
-    (top / "store/d").mkdir(0o700, parents=True), (top / "store/d/f").write_text("x"), os.chown(top / "store/d", 5, 5)
+PRIVATE = [
+    (0, "mkdir ana; chown 1001:7 ana"),
+    (1001, "cd ana; (umask 077; echo secret > key; mkdir diary); echo secret > diary/page; echo open > notes"),
+    (1001, "cd ana; printf '#!/bin/sh\\necho ran\\n' > run; chmod 755 run; ln -s run link; ln -s diary door"),
+]
+READS = [(user, f"cd ana; {script}") for user in (1002, 1001) for script in [
+    "cat key", "cat diary/page", "ls diary", "cat door/page", "cat notes", "./link",
+    "find . ! -name notes -printf '%p %y %m %U:%G\\n' | sort",
+]]
+
+
+@pytest.mark.parametrize("store", ["bucket", "directory"])
+def test_a_read_only_mount_shows_and_enforces_what_a_local_disk_does(top, larder_on, minio, store):
+    (top / "local").mkdir(), trace(PRIVATE, top / "local")
+    mounts = {"lake": f"s3://{minio.bucket()}" if store == "bucket" else f"file://{top}/local"}
+    if store == "bucket":
+        (writer := larder_on(minio, mounts, writable=["lake"], fuse=top / "writer", config="fuse.allow_other = true")).start()
+        trace(PRIVATE, writer.fuse / "lake"), writer.stop()
+    (reader := larder_on(minio, mounts, fuse=top / "reader", config="fuse.allow_other = true")).start()
+    expected = trace(READS, top / "local")
+    assert trace(READS, reader.fuse / "lake") == expected
+    reader.stop(), reader.start()
+    assert trace(READS, reader.fuse / "lake") == expected, "from the cache too"
+
+
+def test_a_mounted_directory_has_its_real_owners_and_modes(top, larder_on, minio):
+    for it in "store", "local":
+        (top / it).mkdir(), trace(PRIVATE, top / it)
     node = mount_directory(larder_on, minio, top, top / "store", "fuse.allow_other = true")
-    assert trace([(1000, "cat d/f")], node.fuse / "lake") == [("cat d/f", 0, ["x"])]
+    edits = [(1001, "cd ana; exec 3>>key; echo more >&3; chmod 640 key; cat key; touch diary/new; mkdir -m 775 shared"), (1002, "echo >> ana/notes")]
+    assert trace(edits + READS, node.fuse / "lake") == trace(edits + READS, top / "local")
+    node.stop(), (top / "store/ana/shared").chmod(0o700), node.start()
+    assert trace([(1002, "ls ana/shared")], node.fuse / "lake")[0][1] != 0, "a recorded mode does not outlast the real one"
+
+
+@pytest.mark.parametrize("writable", [[], ["lake"]])
+def test_the_owners_of_other_tools_keep_other_users_out(top, larder_on, minio, writable):
+    bucket = minio.bucket()
+    for key, mode in [("d/", 0o40700), ("d/f", 0o100644), ("f", 0o100600)]:
+        minio.s3.put_object(Bucket=bucket, Key=key, Metadata={"uid": "501", "gid": "20", "mode": str(mode)})
+    (node := larder_on(minio, {"lake": f"s3://{bucket}"}, writable=writable, fuse=top / "mnt", config="fuse.allow_other = true")).start()
+    steps = [(user, f"cat {name}") for user in (502, 501) for name in ("d/f", "f")]
+    assert [code for _, code, _ in trace(steps, node.fuse / "lake")] == [1, 1, 0, 0]
 
 
 @pytest.mark.parametrize(("setting", "code", "mode"), [("larder", 1, "750"), ("off", 0, "755")])
@@ -177,7 +216,7 @@ def test_pipes_and_sockets_connect_programs(lake, monkeypatch):
 
 
 @pytest.mark.parametrize(("setting", "expected"), [("larder", (0, 7, 0o755)), ("all", (501, 7, 0o700)), ("off", (0, 0, 0o755))])
-def test_the_owners_of_other_tools_apply_only_on_request(make_larder, origin, bucket, tmp_path, setting, expected):
+def test_a_setting_selects_whose_owners_apply(make_larder, origin, bucket, tmp_path, setting, expected):
     origin.s3.put_object(Bucket=bucket, Key="d/", Metadata={"uid": "501", "gid": "20", "mode": str(0o40700)})
     node = make_larder({"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt", config=f'fuse.owners = "{setting}"')
     node.start()

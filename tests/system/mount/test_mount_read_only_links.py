@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A read-only mount that fetches no metadata still follows symbolic links."""
+"""A read-only mount shows and follows symbolic links."""
 
 import errno
 import mmap
@@ -14,6 +14,7 @@ from support.servers import Server
 from support.stores import mount
 from support.table_site import Site
 
+FRESHNESS = ["60s", "always", "immutable"]
 WEIGHTS = bytes(range(256)) * 2_000
 FILES = {"blobs/weights": WEIGHTS, "blobs/config": b"{}"}
 LINKS = {
@@ -61,20 +62,16 @@ def test_the_first_open_of_a_link_opens_its_target(site: Site) -> None:
         "latest": "EISDIR", "loop": "ELOOP", "dangling": "ENOENT",
     }
     plant(site)
-    # Each link is the first that its mount meets.
-    cases = {f"{freshness}-{at}": (name, freshness) for freshness in ("60s", "always", "immutable") for at, name in enumerate(expected)}
-    mounts = [mount(f"s3://{site.bucket}", it, freshness=freshness) for it, (_, freshness) in cases.items()]
+    mounts = [mount(f"s3://{site.bucket}", f"lake-{it}", freshness=it) for it in FRESHNESS]
     top = site.node(settings="".join([*mounts, mount(f"s3://{site.bucket}", "pond")]), writable=False).fuse
-    for it, (name, _) in cases.items():
-        assert outcome(top / it / name) == expected[name], (it, name)
+    for it in FRESHNESS:
+        assert {name: outcome(top / f"lake-{it}" / name) for name in expected} == expected, it
 
 
-def test_after_one_link_all_are_shown(site: Site) -> None:
+def test_links_are_shown_before_any_is_opened(site: Site) -> None:
     plant(site)
     lake = site.node(writable=False, freshness="immutable").fuse / "lake"
-    # The kernel caches the links as files.
-    assert all(it.is_file() for it in [*(lake / "snapshot").iterdir(), lake / "long"])
-    assert outcome(lake / "snapshot/config") == b"{}"
+    assert all(it.is_symlink() for it in os.scandir(lake / "snapshot"))
     assert (lake / "snapshot/weights").stat().st_size == len(WEIGHTS)
     assert {key: os.readlink(lake / key) for key in LINKS} == LINKS
     assert sorted(os.listdir(lake / "latest")) == ["config", "weights"]

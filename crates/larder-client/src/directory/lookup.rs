@@ -21,8 +21,9 @@ use std::{
 
 use futures::future::maybe_done;
 use larder_core::{Error, ErrorKind, Freshness, Key, MountName, Path, Result};
-use larder_protocol::wire::message::{
-    CacheOutcome, ListPage, ListReply, ListRequest, ListStart, StatRequest,
+use larder_protocol::wire::{
+    message::{CacheOutcome, ListPage, ListReply, ListRequest, ListStart, StatRequest},
+    service::KnownMarker,
 };
 
 use super::{
@@ -123,6 +124,17 @@ impl DirectoryTree {
             }
         }
         None
+    }
+
+    /// Returns the age of the evidence that a directory has no `marker`, if that costs no request
+    /// of its own.
+    pub(crate) async fn lacks_marker(&self, marker: &Path) -> Option<Duration> {
+        let mut known = self.worker.known_marker(marker).await;
+        if known == KnownMarker::Unvisited && !self.avoids(&marker.mount, ListingSize::Page) {
+            self.optional_page(ListRequest::for_directory(marker, ListStart::Beginning)).await?;
+            known = self.worker.known_marker(marker).await;
+        }
+        if let KnownMarker::Absent(age) = known { Some(age) } else { None }
     }
 
     /// Starts `second` if `first` is slow or fails. If both fail, returns the error of `first`.

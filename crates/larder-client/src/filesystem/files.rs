@@ -151,6 +151,12 @@ impl Filesystem {
         self.tree.leading_keys(directory, needs_key)
     }
 
+    /// Returns the age of the evidence that a directory has no `marker`. Returns `None` if only a
+    /// request for the marker can tell. No policy applies.
+    pub fn lacks_marker(&self, marker: &Path) -> impl Future<Output = Option<Duration>> {
+        self.tree.lacks_marker(marker)
+    }
+
     /// Returns one page of a directory's entries. `token` is the previous page's continuation
     /// token.
     ///

@@ -31,6 +31,8 @@ const DIRECTORIES: usize = 256;
 const HEADS: usize = 4096;
 /// Files up to this size are prefetched entirely. This bounds the waste if no read follows.
 const WHOLE_MAX: u64 = 1 << 20;
+/// That bound while programs read larger files entirely. Longer reads are split anyway.
+const STREAMED_MAX: u64 = 8 << 20;
 /// What is prefetched from the start of a file that may be larger.
 const PREFIX: RangeSpec = RangeSpec::Range(ByteRange { start: 0, end: 256 << 10 });
 
@@ -44,6 +46,9 @@ pub struct StatPredictor {
     unread_heads: Box<[AtomicU32]>,
     /// Whether the latest read that followed a HEAD request started far into its file.
     from_end: AtomicBool,
+    /// Whether the file between [`WHOLE_MAX`] and [`STREAMED_MAX`] that was closed last had been
+    /// read entirely.
+    reads_entirely: AtomicBool,
 }
 
 impl Default for StatPredictor {
@@ -54,6 +59,7 @@ impl Default for StatPredictor {
             heads: 0.into(),
             unread_heads: (0..HEADS).map(|_| 0.into()).collect(),
             from_end: false.into(),
+            reads_entirely: false.into(),
         }
     }
 }
@@ -78,6 +84,28 @@ impl StatPredictor {
     /// unknown which part of a large file will be read.
     pub fn lookup_span(length: Option<u64>) -> Option<RangeSpec> {
         length.map_or(Some(PREFIX), |it| (1..=WHOLE_MAX).contains(&it).then_some(RangeSpec::All))
+    }
+
+    /// Like [`Self::lookup_span`], but takes in larger files while programs read those entirely.
+    pub fn predicted_span(&self, length: Option<u64>) -> Option<RangeSpec> {
+        match length {
+            _ if !self.reads_entirely.load(Relaxed) => Self::lookup_span(length),
+            Some(length) => (1..=STREAMED_MAX).contains(&length).then_some(RangeSpec::All),
+            None => Some(RangeSpec::Range(ByteRange::new(0, STREAMED_MAX))),
+        }
+    }
+
+    /// Returns whether [`Self::record_close`] learns from a file of this length.
+    pub fn learns_from(length: u64) -> bool {
+        (WHOLE_MAX + 1..=STREAMED_MAX).contains(&length)
+    }
+
+    /// Records that a program has closed a file of `length` bytes, of which it has `read` so many.
+    pub fn record_close(&self, length: u64, read: u64) {
+        // The kernel reads a cached file without this process.
+        if read > 0 && self.reads_entirely.load(Relaxed) != (read >= length) {
+            self.reads_entirely.store(read >= length, Relaxed);
+        }
     }
 
     /// Records a HEAD request that is about to go to the store, and returns the range to fetch

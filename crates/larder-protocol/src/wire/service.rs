@@ -137,8 +137,25 @@ pub trait MetadataService: Send + Sync + Debug {
     async fn known_directory(&self, _name: &Path) -> Option<Duration> {
         None
     }
+    /// Returns what the cache tells of the object that holds a directory's owners and mode. Never
+    /// queries the store.
+    async fn known_marker(&self, _marker: &Path) -> KnownMarker {
+        KnownMarker::Unknown
+    }
     /// Records that a program has asked for this listing, and so knows the names in it.
     fn record_listing(&self, _request: &ListRequest) {}
+}
+
+/// What the cache tells of a directory's marker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KnownMarker {
+    /// There is none, as the store has reported this long ago.
+    Absent(Duration),
+    /// Nothing below the directory is cached, so a lookup in it will list it. That listing also
+    /// shows whether there is a marker.
+    Unvisited,
+    /// A request for the marker is the cheapest way to learn more.
+    Unknown,
 }
 
 /// Tracks and ends the validity of cached metadata.

@@ -24,9 +24,12 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use larder_core::{FileStatus, PosixMetadata, UnixMillis, Version};
+use larder_core::{FileStatus, Ownership, PosixMetadata, UnixMillis, Version};
 use parking_lot::Mutex;
-use rustix::fs::{FileType, Stat, major, minor};
+use rustix::{
+    fs::{FileType, Stat, major, minor},
+    process::{getegid, geteuid},
+};
 
 /// The latest time that an HTTP date can express, in milliseconds: the end of the year 9999.
 const HTTP_DATE_MAX: i64 = 253_402_300_799_000;
@@ -43,6 +46,9 @@ pub struct Fingerprint {
     /// The permission bits. They are not part of the version, although changing them updates the
     /// ctime.
     pub(super) permissions: u16,
+    /// The owner and the group. Like the permissions, they are not part of the version.
+    uid: u32,
+    gid: u32,
     /// Whether this describes a symbolic link itself. Not part of the version.
     is_link: bool,
 }
@@ -66,6 +72,8 @@ impl Fingerprint {
             changed_ns: Some(changed_ns)
                 .filter(|it| *it != modified_ns && fidelity != StatFidelity::MtimeOnly),
             permissions: (stat.st_mode & 0o777) as u16,
+            uid: stat.st_uid,
+            gid: stat.st_gid,
             is_link: file_type == FileType::Symlink,
         }
     }
@@ -109,6 +117,13 @@ impl Fingerprint {
     /// Returns the inode number, or `None` if the file system has no stable ones.
     pub fn inode(&self) -> Option<u64> {
         Some(self.inode).filter(|inode| *inode != 0)
+    }
+
+    /// Returns the owner and the group, as far as they are not those of this process.
+    pub(super) fn foreign_owners(&self) -> Ownership {
+        let uid = Some(self.uid).filter(|it| *it != geteuid().as_raw());
+        let gid = Some(self.gid).filter(|it| *it != getegid().as_raw());
+        Ownership { uid, gid, ..Ownership::default() }
     }
 
     /// Encodes the mtime and length, which do not change on a rename or `chmod`.

@@ -3,15 +3,15 @@
 //!
 //! These owners and modes are only recorded, like the owners of a file. Recording needs no
 //! privilege, and changes nobody's access outside the mount. Without extended attributes, the
-//! directory gets the mode itself.
+//! directory gets the mode itself. Where nothing is recorded, the mount shows the real ones.
 
 use std::os::fd::OwnedFd;
 
-use larder_core::{FileStatus, Owners, Ownership, link::RECORDS_OWNERS};
+use larder_core::{Attributes, FileStatus, Owners, Ownership, link::RECORDS_OWNERS};
 use rustix::{
     fs::{Mode, OFlags, Stat, fchmod, fgetxattr, fremovexattr, fstat, openat},
     io::{Errno, Result},
-    process::{getegid, geteuid},
+    process::geteuid,
 };
 
 use super::{
@@ -27,11 +27,24 @@ pub(super) fn status(directory: &OwnedFd) -> Result<FileStatus> {
     let open = open.as_ref().unwrap_or(directory);
     let fingerprint = Fingerprint::from_stat(&stat);
     let mut attributes = xattr::read(open, &fingerprint);
-    match fgetxattr(open, xattr::NAME, &mut [0; 0][..]) {
-        Ok(_) | Err(Errno::NODATA) => attributes.set_user_value(RECORDS_OWNERS, String::new()),
-        Err(_) => attributes.set_user_value("mode", format!("{:07o}", stat.st_mode)),
+    if matches!(fgetxattr(open, xattr::NAME, &mut [0; 0][..]), Ok(_) | Err(Errno::NODATA)) {
+        attributes.set_user_value(RECORDS_OWNERS, String::new());
     }
+    Ownership { mode: Some(stat.st_mode), ..fingerprint.foreign_owners() }
+        .report_as_native(&mut attributes);
     Ok(FileStatus { attributes: Some(attributes.into()), ..fingerprint.listing_status() })
+}
+
+/// Records the owners and the mode in the `marker` of a directory that was just made.
+pub(super) fn initialize(directory: &OwnedFd, marker: &Attributes) -> Result<()> {
+    let mut owners = Ownership::of(marker, Owners::Larder);
+    // The usual mode needs a record only if the umask of this process has given another.
+    let real = fstat(directory)?.st_mode;
+    let requested = Ownership::of(marker, Owners::All).mode;
+    owners.mode = owners.mode.or(requested.filter(|it| (it ^ real) & 0o777 != 0));
+    let mut recorded = Attributes::default();
+    owners.apply_to(&mut recorded);
+    xattr::write(directory, &recorded)
 }
 
 /// Applies `change` as far as the file system allows. The caller finds that by looking again.
@@ -53,7 +66,6 @@ pub(super) fn set(directory: &OwnedFd, change: Ownership) -> Result<()> {
 pub(super) fn of_link(directory: &OwnedFd, link: &Stat) -> Ownership {
     let parent = (!geteuid().is_root()).then(|| status(directory).ok()?.attributes).flatten();
     let parent = Ownership::of(&parent.unwrap_or_default(), Owners::Larder);
-    let uid = Some(link.st_uid).filter(|it| *it != geteuid().as_raw()).or(parent.uid);
-    let gid = Some(link.st_gid).filter(|it| *it != getegid().as_raw()).or(parent.gid);
-    Ownership { uid, gid, ..Ownership::default() }
+    let own = Fingerprint::from_stat(link).foreign_owners();
+    Ownership { uid: own.uid.or(parent.uid), gid: own.gid.or(parent.gid), ..own }
 }

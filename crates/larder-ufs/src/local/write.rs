@@ -22,7 +22,7 @@ use std::{
 use bytes::Bytes;
 use futures::StreamExt;
 use larder_core::{
-    Attribute, Attributes, Error, FileStatus, Key, Owners, Ownership, PosixMetadata, Result,
+    Attribute, Attributes, Error, FileStatus, Key, PosixMetadata, Result,
     Version, attribute::field, fence,
 };
 use rustix::{
@@ -293,11 +293,8 @@ fn make_directory(
         WritePrecondition::IfAbsent => create_new(&root_dir, path),
     };
     let created = new.and_then(|()| create_explicit(&root_dir, path)).and_then(|directory| {
-        let owners = Ownership::of(attributes, Owners::Larder);
-        if precondition == WritePrecondition::IfAbsent && !owners.is_empty() {
-            let mut recorded = Attributes::default();
-            owners.apply_to(&mut recorded);
-            xattr::write(&directory, &recorded)?;
+        if precondition == WritePrecondition::IfAbsent {
+            super::ownership::initialize(&directory, attributes)?;
         }
         sync_directory(&directory)?;
         fstat(&directory)

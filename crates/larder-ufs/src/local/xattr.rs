@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, os::fd::AsFd};
 
 use larder_core::{Attributes, FileStatus, Owners, Ownership, PosixMetadata};
 use rustix::{
-    fs::{Mode, XattrFlags, fchmod, fgetxattr, fremovexattr, fsetxattr, fstat},
+    fs::{FileType, Mode, XattrFlags, fchmod, fgetxattr, fremovexattr, fsetxattr, fstat},
     io::{Errno, Result},
 };
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,9 @@ struct StoredAttributes {
     of: String,
     headers: BTreeMap<String, String>,
     user: Vec<(String, String)>,
+    /// The real permissions of a directory when its mode was recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    permissions: Option<u16>,
 }
 
 /// Returns the metadata of an open file, including attributes. The mode is included only if it
@@ -44,6 +47,7 @@ pub(super) fn status(file: impl AsFd, fingerprint: &Fingerprint) -> FileStatus {
     let permissions = Some(fingerprint.permissions)
         .filter(|it| has_mode || displayed_mode((*it).into()) != u32::from(*it));
     PosixMetadata { permissions, modified: None }.apply_to(&mut attributes);
+    fingerprint.foreign_owners().report_as_native(&mut attributes);
     FileStatus { attributes: Some(Box::new(attributes)), ..fingerprint.listing_status() }
 }
 
@@ -60,6 +64,12 @@ pub(super) fn read(file: impl AsFd, fingerprint: &Fingerprint) -> Attributes {
         let owners = Ownership::of(&attributes, Owners::Larder);
         attributes = Attributes { content_type: attributes.content_type, ..Attributes::default() };
         owners.apply_to(&mut attributes);
+    }
+    // A right that the real directory has lost since is lost on the mount too.
+    let revoked = stored.permissions.map_or(0, |it| u32::from(it & !fingerprint.permissions));
+    if revoked != 0 {
+        let mode = Ownership::of(&attributes, Owners::Larder).mode.map(|it| it & !revoked);
+        Ownership { mode, ..Ownership::default() }.apply_to(&mut attributes);
     }
     attributes
 }
@@ -78,8 +88,10 @@ pub(super) fn write(file: impl AsFd, attributes: &Attributes) -> Result<()> {
         return Ok(());
     }
     let stat = fstat(&file)?;
-    let stored =
-        StoredAttributes { of: Fingerprint::from_stat(&stat).content_stamp(), headers, user };
+    let fingerprint = Fingerprint::from_stat(&stat);
+    let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
+    let permissions = is_directory.then_some(fingerprint.permissions);
+    let stored = StoredAttributes { of: fingerprint.content_stamp(), headers, user, permissions };
     let value = serde_json::to_vec(&stored).expect("plain values");
     if value.len() > LENGTH_MAX {
         return Err(Errno::TOOBIG);

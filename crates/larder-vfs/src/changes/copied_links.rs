@@ -11,7 +11,7 @@ use larder_staging::name_conflict;
 
 use crate::{
     handles::OpenLink,
-    inodes::{Inode, UsePosixMetadata, abandoned},
+    inodes::{Inode, abandoned},
     names::EntryLocation,
     refusal::Refusal,
     request::{current_grant, current_request},
@@ -96,7 +96,7 @@ impl Vfs {
         let own = status.attributes.as_deref().cloned().unwrap_or_default();
         let attributes = match status.is_link() {
             true => own,
-            false => link_attributes(own, self.names.defaults.stat(&status, UsePosixMetadata::Yes)),
+            false => link_attributes(own, self.names.defaults.stat(&status)),
         };
         let content = LinkContent::Stored(status);
         Ok(LinkRequest { from: from.clone(), to: to.clone(), content, attributes, id })

@@ -11,7 +11,7 @@ use larder_staging::{Draft, Lineage, StatFields};
 use super::setattr::StoredChanges;
 use crate::{
     coordinator::Change,
-    inodes::{Inode, UsePosixMetadata},
+    inodes::Inode,
     refusal::is_outdated,
     saves::SaveReason,
     vfs::Vfs,
@@ -54,7 +54,7 @@ impl Vfs {
     async fn set_access_of_base(&self, draft: &Arc<Draft>, changes: StoredChanges) -> Result<()> {
         let path = &draft.path();
         let changes_to = |base: &FileStatus| {
-            let stored = self.names.defaults.stat(base, UsePosixMetadata::Yes).permissions;
+            let stored = self.names.defaults.stat(base).permissions;
             let mut permissions = changes.permissions.filter(|it| *it != stored);
             let mut ownership = Ownership { accessed: None, ..changes.ownership };
             // A mode that is meant for new content must not reveal the old content.
@@ -105,7 +105,7 @@ impl Vfs {
     ) -> Result<()> {
         self.names.drafts_of(path)?;
         let requested = self.stat_after(status, changes);
-        if requested == self.names.defaults.stat(status, UsePosixMetadata::Yes)
+        if requested == self.names.defaults.stat(status)
             && changes.ownership.is_empty()
         {
             return Ok(());
@@ -171,7 +171,7 @@ impl Vfs {
 
     /// Returns what `stat` shows of the version `status` once it has `changes`.
     fn stat_after(&self, status: &FileStatus, changes: StoredChanges) -> StatFields {
-        let now = self.names.defaults.stat(status, UsePosixMetadata::Yes);
+        let now = self.names.defaults.stat(status);
         StatFields {
             length: now.length,
             permissions: changes.permissions.unwrap_or(now.permissions),
@@ -195,7 +195,7 @@ impl Vfs {
         };
         let found = self.namespace.revalidated_status(path).await.ok().filter(has_ownership);
         let found =
-            found.filter(|it| self.names.defaults.stat(it, UsePosixMetadata::Yes) == requested);
+            found.filter(|it| self.names.defaults.stat(it) == requested);
         found.map(|it| self.names.inodes.rebind(number, Inode::File(path.clone(), it))).is_some()
     }
 }

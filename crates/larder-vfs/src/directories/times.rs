@@ -4,14 +4,14 @@
 //! | the directory | its time |
 //! |---|---|
 //! | is native, in a `file://` mount | its own |
-//! | has a marker with `mtime`, on a mount that shows such metadata | that |
+//! | has a marker with `mtime` | that |
 //! | has files or a marker on the first page of its listing | the latest of theirs |
 //! | has only subdirectories | that of the first key below it |
 //!
 //! A listing has no times for subdirectories, so each costs a request, and the kernel wants one for
-//! every directory on a path. A mount that shows only the store's own metadata therefore fetches a
-//! time only after a program has listed the parent, and only if the parent does not have many
-//! subdirectories. Until then the mount shows a fixed time.
+//! every directory on a path. A read-only mount needs the marker for the owners and the mode, but
+//! lists a directory for its time only after a program has listed the parent, and only if the
+//! parent does not have many subdirectories. Until then it shows a fixed time.
 //!
 //! Locking: one mutex guards the cache, and is held only for a single lookup or update.
 
@@ -24,7 +24,7 @@ use std::{
 
 use larder_client::{
     Caller, Filesystem, Grant, directory,
-    message::{ListPage, StatRequest},
+    message::{CacheOutcome, ListPage, StatRequest},
 };
 use larder_core::{
     Attributes, Error, FileStatus, Key, MountName, Owners, Ownership, Path, PosixMetadata, Result,
@@ -47,7 +47,7 @@ use crate::{
     rename_locks::is_at_or_below, store::Namespace,
 };
 
-/// With more subdirectories in one page, [`TimeSource::Listings`] does not fetch their times.
+/// With more subdirectories in one page, [`TimeSource::OnDemand`] does not list them.
 pub(crate) const SUBDIRECTORIES_MAX: usize = 100;
 /// 2000-01-01, the fixed time. Archivers reject times before 1980.
 const FIXED_TIME: UnixMillis = UnixMillis(946_684_800_000);
@@ -94,6 +94,8 @@ struct CachedTime {
     /// Whether the marker was looked for since it last changed.
     is_checked: bool,
     expires: Duration,
+    /// How long before the refresh the store had reported the marker, or its absence.
+    age: Duration,
     /// Whether the time came from a listing that had no marker.
     is_unmarked: bool,
     /// Whether a marker was found.
@@ -109,13 +111,13 @@ struct CachedTime {
     changes: u64,
 }
 
-/// What a mount takes the times of directories from.
+/// When a mount finds the time of a directory that has no marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimeSource {
-    /// Listings only.
-    Listings,
-    /// The metadata of markers too.
-    Markers,
+    /// After a program has listed the parent.
+    OnDemand,
+    /// With each lookup.
+    Always,
 }
 
 impl Directories {
@@ -219,10 +221,10 @@ impl Directories {
 
     pub(crate) fn time_source(&self, directory: &Path) -> TimeSource {
         let is_native = || self.filesystem.kind(&directory.mount) == StoreKind::Directory;
-        if self.namespace.shows_posix(directory) || is_native() {
-            TimeSource::Markers
+        if self.namespace.is_writable(directory) || is_native() {
+            TimeSource::Always
         } else {
-            TimeSource::Listings
+            TimeSource::OnDemand
         }
     }
 
@@ -236,22 +238,18 @@ impl Directories {
         if let Some(marker) = self.staging.as_ref().and_then(|it| it.queued_directory(directory)) {
             return self.set_stored(directory, &marker);
         }
-        let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
+        let ttl = |age| self.namespace.listed_ttl(&Inode::Directory(directory.clone()), age);
         let source = self.time_source(directory);
         let clock = self.filesystem.clock();
         let cached = self.update(directory, |it| it);
         let expiry = |ttl: Duration| clock.elapsed() + ttl.max(TTL_MIN);
-        if source == TimeSource::Listings && !cached.is_wanted {
-            return self.put(directory, CachedTime { expires: expiry(ttl), ..cached });
-        }
         let is_slow =
             self.cache.lock().slow.get(&directory.mount).is_some_and(|it| clock.elapsed() < *it);
         let is_optional = cached.ownership.is_some() || !self.is_guarded(directory);
-        let was_unmarked = cached.is_unmarked && !cached.is_marker_readable;
         let found = tokio::select! {
             biased;
             () = async {}, if is_slow && is_optional => None,
-            found = self.fetch(directory, source, was_unmarked) => found,
+            found = self.fetch(directory, source, &cached) => found,
             () = clock.sleep(STORE_WAIT_MAX), if is_optional => {
                 self.cache.lock().slow.insert(directory.mount.clone(), expiry(BACKOFF));
                 None
@@ -260,7 +258,7 @@ impl Directories {
         let (mut next, ttl) = match found {
             Some(found) => (
                 CachedTime { ownership: found.ownership.or(Some(Ownership::default())), ..found },
-                ttl,
+                ttl(if source == TimeSource::OnDemand { found.age } else { Duration::ZERO }),
             ),
             None => (CachedTime { time: cached.time.or(Some(self.mounted)), ..cached }, TTL_MIN),
         };
@@ -287,18 +285,23 @@ impl Directories {
         &self,
         directory: &Path,
         source: TimeSource,
-        was_unmarked: bool,
+        cached: &CachedTime,
     ) -> Option<CachedTime> {
         if self.filesystem.kind(&directory.mount) == StoreKind::Directory {
             return self.fetch_native(directory).await.ok();
         }
-        let uses_marker = source == TimeSource::Markers;
-        let mut marked = CachedTime::default();
-        if uses_marker && (!was_unmarked || directory.key.is_root()) {
-            marked = self.read_marker(directory).await.ok()?;
-        }
+        let was_unmarked = cached.is_unmarked && !cached.is_marker_readable;
+        let mut marked = match source {
+            TimeSource::OnDemand => self.read_marker_if_present(directory).await.ok()?,
+            TimeSource::Always if was_unmarked && !directory.key.is_root() => CachedTime::default(),
+            TimeSource::Always => self.read_marker(directory).await.ok()?,
+        };
         if marked.time.is_some() {
             return Some(marked);
+        }
+        if source == TimeSource::OnDemand && !cached.is_wanted {
+            let CachedTime { time, is_unmarked, may_be_removed, .. } = *cached;
+            return Some(CachedTime { time, is_unmarked, may_be_removed, ..marked });
         }
         let Some(page) = self.filesystem.leading_keys(directory, true).await else {
             let time = self.cached(directory).time.or(Some(self.mounted));
@@ -308,7 +311,7 @@ impl Directories {
                 .map(|_| CachedTime { time, ..marked });
         };
         let is_unmarked = page.entries.first().is_none_or(|it| it.key != directory.key);
-        if uses_marker && was_unmarked && !is_unmarked {
+        if source == TimeSource::Always && was_unmarked && !is_unmarked {
             marked = self.read_marker(directory).await.ok()?;
         }
         let listed = latest_time(&page);
@@ -332,12 +335,8 @@ impl Directories {
 
     async fn fetch_native(&self, directory: &Path) -> Result<CachedTime> {
         let FileStatus { attributes, modified, .. } = self.native_status(directory).await?;
-        let owners = match self.namespace.owners(directory) {
-            // A real mode could lock out only other users.
-            Owners::Larder if !self.is_guarded(directory) => Owners::All,
-            owners => owners,
-        };
-        let ownership = attributes.map(|it| Ownership::of(&it, owners));
+        let owners = self.namespace.owners(directory);
+        let ownership = attributes.map(|it| Ownership::of(&it, owners).or_native(&it, owners));
         Ok(CachedTime { time: Some(modified.to_system_time()), ownership, ..CachedTime::default() })
     }
 
@@ -348,6 +347,16 @@ impl Directories {
         Ok(found.pop().ok_or_else(|| Error::not_found("the directory is gone"))?.status)
     }
 
+    /// Like [`Self::read_marker`], but sends no request for a marker that is known to be missing.
+    async fn read_marker_if_present(&self, directory: &Path) -> Result<CachedTime> {
+        let age = match self.namespace.owners(directory) {
+            Owners::Off => Some(Duration::ZERO),
+            _ => self.filesystem.lacks_marker(&Self::marker_of(directory)?).await,
+        };
+        let Some(age) = age else { return self.read_marker(directory).await };
+        Ok(CachedTime { age, ownership: Some(Ownership::default()), ..CachedTime::default() })
+    }
+
     async fn read_marker(&self, directory: &Path) -> Result<CachedTime> {
         let marker = Self::marker_of(directory)?;
         let known = self.cached(directory);
@@ -356,17 +365,20 @@ impl Directories {
         if directory.key.is_root() && is_absent && !self.is_guarded(directory) {
             return Ok(CachedTime::default());
         }
-        let attributes = match self
-            .filesystem
-            .stat(&Caller::larder(), StatRequest::with_user_metadata(marker))
-            .await
-        {
+        let request = StatRequest::with_user_metadata(marker);
+        let reply = match self.filesystem.stat(&Caller::larder(), request).await {
             Err(error) if error.is_transient() => return Err(error),
-            marker => marker.ok().and_then(|it| it.status.attributes),
+            // Metadata that bridges an outage may lack the mode.
+            Ok(it) if it.status.attributes.is_none() && it.outcome == CacheOutcome::StaleIfError => {
+                return Err(Error::unavailable("the store is unreachable"));
+            }
+            reply => reply.ok(),
         };
+        let age = reply.as_ref().map_or(Duration::ZERO, |it| it.age);
+        let attributes = reply.and_then(|it| it.status.attributes);
         let is_marker_readable = attributes.is_some() && self.namespace.is_object_store(directory);
         let marked = self.parse_marker(directory, &attributes.unwrap_or_default());
-        Ok(CachedTime { is_marker_readable, ..marked })
+        Ok(CachedTime { is_marker_readable, age, ..marked })
     }
 
     fn parse_marker(&self, directory: &Path, marker: &Attributes) -> CachedTime {

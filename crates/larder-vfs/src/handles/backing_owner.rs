@@ -16,7 +16,7 @@ use rustix::{
 
 const OWNER: &str = "user.larder.owner";
 
-/// A writable mount of one FUSE file system.
+/// A mount of one FUSE file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BackingOwner([u8; 16]);
 

@@ -83,24 +83,18 @@ impl AttributeDefaults {
         self.is_writable.load(Ordering::Relaxed)
     }
 
-    /// Returns the attributes of `inode`, whose inode number is `number`. `posix` selects whether
-    /// the permissions and times stored with the file are used.
-    pub(crate) fn attributes(&self, number: u64, inode: &Inode, posix: UsePosixMetadata) -> Stat {
+    /// Returns the attributes of `inode`, whose inode number is `number`.
+    pub(crate) fn attributes(&self, number: u64, inode: &Inode) -> Stat {
         let (kind, links, stat) = match inode {
             Inode::Root | Inode::Directory(_) => {
                 let permissions = if self.is_writable() { 0o755 } else { 0o555 };
                 let fields = StatFields { length: 0, permissions, modified: self.mounted };
                 (InodeKind::Directory, 2, fields)
             }
-            Inode::File(_, status) if posix == UsePosixMetadata::Yes && status.is_link() => (
-                InodeKind::Symlink,
-                1,
-                StatFields { permissions: 0o777, ..self.stat(status, posix) },
-            ),
-            Inode::File(_, status) if posix == UsePosixMetadata::Yes => {
-                (InodeKind::of(status), 1, self.stat(status, posix))
+            Inode::File(_, status) if status.is_link() => {
+                (InodeKind::Symlink, 1, StatFields { permissions: 0o777, ..self.stat(status) })
             }
-            Inode::File(_, status) => (InodeKind::File, 1, self.stat(status, posix)),
+            Inode::File(_, status) => (InodeKind::of(status), 1, self.stat(status)),
             Inode::Draft(draft) => (InodeKind::File, 1, draft.stat()),
         };
         let StatFields { length, permissions, modified } = stat;
@@ -127,10 +121,9 @@ impl AttributeDefaults {
     /// Returns the length, permissions and modification time of a stored file version. If no
     /// permissions are stored with it, the file is world-readable and has the execute bits that the
     /// store reports.
-    pub(crate) fn stat(&self, status: &FileStatus, posix: UsePosixMetadata) -> StatFields {
+    pub(crate) fn stat(&self, status: &FileStatus) -> StatFields {
         let default_mode = if self.is_writable() { 0o644 } else { 0o444 };
-        let attributes = status.attributes.as_deref().filter(|_| posix == UsePosixMetadata::Yes);
-        let stored = attributes.map(PosixMetadata::from_attributes);
+        let stored = status.attributes.as_deref().map(PosixMetadata::from_attributes);
         let stored = stored.unwrap_or_default();
         StatFields {
             length: status.length,
@@ -138,14 +131,6 @@ impl AttributeDefaults {
             modified: stored.modified.unwrap_or(status.modified.to_system_time()),
         }
     }
-}
-
-/// Whether a mount uses the permissions and times stored with its files. By default a read-only
-/// mount does not; it shows the store's own metadata, which costs no extra request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UsePosixMetadata {
-    Yes,
-    No,
 }
 
 /// Returns how long the kernel may cache a name whose metadata may be used for another `lifetime`.

@@ -10,7 +10,7 @@ use larder_staging::{Draft, Lineage};
 
 use super::caches::KernelCaches;
 use crate::{
-    inodes::{DRAFT_TTL, Entry, Inode, InodeKind, Link, MOUNT_TTL, ROOT, Stat, UsePosixMetadata},
+    inodes::{DRAFT_TTL, Entry, Inode, InodeKind, Link, MOUNT_TTL, ROOT, Stat},
     names::without_set_id,
     request::Request,
 };
@@ -31,7 +31,7 @@ impl KernelCaches {
         match inode {
             // Prefer the inode already in the table. An inode built from a listing has less
             // metadata and would show a different modification time.
-            Inode::File(path, _) if self.namespace.shows_posix(path) => self.stat_of(
+            Inode::File(..) => self.stat_of(
                 request,
                 number,
                 self.names.inodes.get(number).as_deref().unwrap_or(inode),
@@ -42,16 +42,7 @@ impl KernelCaches {
 
     /// Returns the attributes of `inode` as the caller of `request` sees them.
     pub(crate) fn stat_of(&self, request: Request, number: u64, inode: &Inode) -> Stat {
-        let posix = match inode {
-            Inode::File(path, status)
-                if self.namespace.shows_posix(path)
-                    || self.namespace.is_link_object(path, status) =>
-            {
-                UsePosixMetadata::Yes
-            }
-            _ => UsePosixMetadata::No,
-        };
-        let mut stat = self.names.defaults.attributes(number, inode, posix);
+        let mut stat = self.names.defaults.attributes(number, inode);
         if let Inode::Directory(path) = inode {
             (stat.modified, stat.ttl) = self.names.directories.time(path);
             stat.changed = stat.modified;
@@ -135,7 +126,6 @@ impl KernelCaches {
         let is_listed = matches!(inode, Inode::File(_, status) if status.attributes.is_none());
         (self.coordinator.follows_edits() && !is_listed)
             .then(|| inode.file_path())?
-            .filter(|it| self.namespace.shows_posix(it))
     }
 
     /// Clears the set-ID bits of a file to which an unprivileged program writes.
@@ -182,9 +172,7 @@ impl KernelCaches {
         if !self.coordinator.follows_edits() {
             return;
         }
-        let may_follow =
-            |inode: &Inode| inode.file_path().is_some_and(|it| self.namespace.shows_posix(&it));
-        for (number, inode) in self.names.inodes.find(may_follow) {
+        for (number, inode) in self.names.inodes.find(|it| it.file_path().is_some()) {
             self.index_name(number, &inode);
             self.name_index.lock().followed.insert(number, 0);
             self.name_index.lock().inherited.insert(number);

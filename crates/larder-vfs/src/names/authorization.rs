@@ -17,7 +17,9 @@ use rustix::fs::{Access, OFlags};
 use super::tree::{EntryName, Names};
 use crate::{
     inodes::{Inode, MOUNT_TTL},
+    refusal::read_only,
     request::{Request, current_grant},
+    store::NamespaceSettings,
 };
 
 /// An operation on a directory entry that needs authorization.
@@ -220,6 +222,14 @@ impl Names {
         number: u64,
         mask: Access,
     ) -> Result<Grant> {
+        // On a read-only mount, such a draft only serves the readers of a file that has changed.
+        if mask.contains(Access::WRITE_OK)
+            && let Some(Inode::Draft(draft)) = self.inodes.get(number).as_deref()
+            && draft.has_no_writer()
+            && !self.namespace.is_writable(&draft.path())
+        {
+            return Err(read_only());
+        }
         let mut grant = self.context.callers.grant(request.user);
         if !self.is_restricted(&grant) {
             return Ok(grant);

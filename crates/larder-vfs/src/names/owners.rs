@@ -29,9 +29,14 @@ impl Names {
             Inode::Root => None,
             Inode::Directory(path) => Some(self.directories.ownership(path)),
             Inode::File(path, status) => {
-                status.attributes.as_ref().map(|it| Ownership::of(it, self.namespace.owners(path)))
+                let owners = self.namespace.owners(path);
+                status.attributes.as_ref().map(|it| Ownership::of(it, owners).or_native(it, owners))
             }
-            Inode::Draft(draft) => Some(draft.ownership(self.namespace.owners(&draft.path()))),
+            Inode::Draft(draft) => {
+                let owners = self.namespace.owners(&draft.path());
+                let base = draft.stored_status().and_then(|it| it.attributes).unwrap_or_default();
+                Some(draft.ownership(owners).or_native(&base, owners))
+            }
         };
         let Ownership { uid, gid, mode, device, accessed } = stored.unwrap_or_default();
         // Git rejects a repository that belongs to another user. And `cp -p` sets an ACL before it

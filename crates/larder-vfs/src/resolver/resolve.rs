@@ -4,7 +4,7 @@
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use larder_client::{LookupGrant, UploadScope};
-use larder_core::{Error, ErrorKind, MountName, Result};
+use larder_core::{Error, ErrorKind, MountName, Path, Result};
 use larder_staging::Draft;
 
 use super::bulk::BulkChanges;
@@ -65,29 +65,26 @@ impl Resolver {
         // Keys are UTF-8, so any other name cannot exist.
         let name = name.name.to_str();
         let name = name.ok_or_else(|| Error::not_found("the name is not valid UTF-8"))?;
-        if let Inode::Directory(directory) = &*parent
-            && self.namespace.filesystem.has_queues()
-            && let Ok(path) = child_path(directory, name)
-        {
-            Box::pin(self.names.recall(UploadScope::Name(&path))).await?;
-        }
         match &*parent {
-            Inode::Directory(directory) if self.namespace.shows_posix(directory) => {
-                let named = Box::pin(self.namespace.resolve_nofollow(directory, name)).await?;
-                Box::pin(self.prefetcher.fill_metadata(directory, name, named)).await
+            Inode::Directory(directory) => Box::pin(self.lookup_read_only(directory, name)).await,
+            _ => self.namespace.resolve(&parent, name).await,
+        }
+    }
+
+    async fn lookup_read_only(&self, directory: &Path, name: &str) -> Result<ResolvedEntry> {
+        if let Ok(path) = child_path(directory, name) {
+            if self.namespace.filesystem.has_queues() {
+                self.names.recall(UploadScope::Name(&path)).await?;
             }
-            _ => {
-                let named = self.namespace.resolve(&parent, name).await?;
-                match (&*parent, &named.inode) {
-                    (Inode::Directory(directory), Inode::File(path, status))
-                        if self.namespace.needs_attributes(path, status) =>
-                    {
-                        Box::pin(self.prefetcher.fill_metadata(directory, name, named)).await
-                    }
-                    _ => Ok(named),
-                }
+            // A file that the kernel reads directly follows the edits of other nodes as a draft.
+            if let Some(drafts) = &self.names.drafts
+                && let Some(draft) = self.versions.current_draft(drafts, &path).await
+            {
+                return Ok(draft_entry(&draft));
             }
         }
+        let resolved = self.namespace.resolve_nofollow(directory, name).await?;
+        self.prefetcher.fill_metadata(directory, name, resolved).await
     }
 
     /// Looks up a name on behalf of a program. The program sees only files that it may list, read

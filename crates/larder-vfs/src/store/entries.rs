@@ -7,8 +7,8 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt, stream};
 use larder_client::{Caller, DirectoryPage, Node, message::StatRequest, write::Precondition};
 use larder_core::{
-    FileStatus, Key, Path, Result, StoreKind,
-    link::{EntryOperation, SymlinkEntry, TARGET_MAX},
+    Key, Path, Result, StoreKind,
+    link::{EntryOperation, SymlinkEntry},
     listing::ListStart,
     tree::{Symlinks, TreeRequest},
 };
@@ -28,34 +28,6 @@ const CONCURRENCY: usize = 64;
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Namespace {
-    /// Returns whether lookups in the mount of `path` find out which objects are symlinks.
-    pub(crate) fn shows_links(&self, path: &Path) -> bool {
-        self.shows_posix(path) || self.with_links.read().contains(&path.mount)
-    }
-
-    /// Makes the mount of `path` show symlinks. Returns `false` if it does already.
-    pub(crate) fn start_showing_links(&self, path: &Path) -> bool {
-        let mounts = || self.with_links.write();
-        !self.shows_links(path) && mounts().insert(path.mount.clone())
-    }
-
-    /// Returns whether `status` is that of an object that is known to represent a symlink.
-    pub(crate) fn is_link_object(&self, path: &Path, status: &FileStatus) -> bool {
-        status.is_link() && self.is_object_store(path)
-    }
-
-    /// Returns whether `status` leaves open if an object represents a symlink.
-    pub(crate) fn may_be_link(&self, path: &Path, status: &FileStatus) -> bool {
-        status.attributes.is_none()
-            && (1..=TARGET_MAX).contains(&status.length)
-            && self.is_object_store(path)
-    }
-
-    /// Returns whether a lookup fetches the attributes that `status` may lack.
-    pub(crate) fn needs_attributes(&self, path: &Path, status: &FileStatus) -> bool {
-        self.shows_posix(path) || (self.may_be_link(path, status) && self.shows_links(path))
-    }
-
     /// Performs an operation on a native directory entry, and returns the symlink at `path`
     /// afterwards, if any.
     pub(crate) async fn entry_operation(
@@ -95,7 +67,7 @@ impl Namespace {
 
     /// Returns the native symlinks in `directory`, with their names.
     pub(crate) async fn links_in(&self, directory: &Path) -> Result<Vec<(String, Inode)>> {
-        if !self.shows_posix(directory) || self.is_object_store(directory) {
+        if self.is_object_store(directory) {
             return Ok(Vec::new());
         }
         let writer = self.filesystem.writer();
@@ -115,19 +87,21 @@ impl Namespace {
         directory: &Path,
         mut page: DirectoryPage,
     ) -> DirectoryPage {
-        if !self.shows_links(directory) || !self.is_object_store(directory) {
+        if !self.is_object_store(directory) {
             return page;
         }
         let filesystem = &self.filesystem;
         let larder = &Caller::larder();
+        // A read-only mount is there to be read, and a GET of so few bytes costs what a HEAD does.
+        let expects_read = !self.is_writable(directory);
         let detection =
             stream::iter(&mut page.entries).for_each_concurrent(CONCURRENCY, |entry| async move {
                 if let Node::File(status) = &mut entry.node
                     && status.length <= LISTED_TARGET_MAX
-                    && (status.length > 0 || self.shows_posix(directory))
                     && let Ok(path) = child_path(directory, &entry.name)
+                    && let request = StatRequest::with_user_metadata(path)
                     && let Ok(reply) =
-                        filesystem.stat(larder, StatRequest::with_user_metadata(path)).await
+                        filesystem.stat(larder, StatRequest { expects_read, ..request }).await
                     && InodeKind::of(&reply.status) != InodeKind::File
                 {
                     *status = reply.status;

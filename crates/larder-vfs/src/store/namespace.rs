@@ -8,7 +8,7 @@
 //! Otherwise the kernel would keep looking up one version and opening another.
 //!
 //! Locking: one mutex guards the set of disputed paths, and is held only for a single lookup or
-//! update. The lock on the mounts that have links is held as briefly.
+//! update.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use larder_client::{FileHandle, Filesystem, Node, directory, message::StatReques
 use larder_core::{
     Error, ErrorKind, FileStatus, Freshness, MountName, Owners, Path, Result, StoreKind, identity,
 };
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use crate::{
     inodes::{ENTRY_TTL_MAX, Inode, MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
@@ -39,8 +39,6 @@ pub(crate) struct ResolvedEntry {
 pub(crate) struct Namespace {
     pub(crate) filesystem: Arc<Filesystem>,
     pub(crate) settings: NamespaceSettings,
-    /// The other mounts on which a symlink has been found.
-    pub(super) with_links: RwLock<HashSet<MountName>>,
     disputed: Mutex<HashSet<Path>>,
 }
 
@@ -49,7 +47,6 @@ pub(crate) struct Namespace {
 pub(crate) struct NamespaceSettings {
     /// Whether there is a staging directory, without which no mount is writable.
     pub(crate) can_write: bool,
-    pub(crate) always_show_posix: bool,
     pub(crate) owners: Owners,
     pub(crate) allows_others: bool,
     pub(crate) is_id_mappable: bool,
@@ -57,24 +54,18 @@ pub(crate) struct NamespaceSettings {
 
 impl Namespace {
     pub(crate) fn new(filesystem: Arc<Filesystem>, settings: NamespaceSettings) -> Self {
-        let (with_links, disputed) = Default::default();
-        Self { filesystem, settings, with_links, disputed }
+        Self { filesystem, settings, disputed: Mutex::default() }
     }
 
-    /// Returns whether the mount of `path` is writable, and therefore stores permissions and times.
+    /// Returns whether the mount of `path` is writable.
     pub(crate) fn is_writable(&self, path: &Path) -> bool {
         self.settings.can_write && self.filesystem.is_writable(&path.mount)
-    }
-
-    /// Returns whether the mount of `path` shows symlinks, permissions and times.
-    pub(crate) fn shows_posix(&self, path: &Path) -> bool {
-        self.settings.always_show_posix || self.is_writable(path)
     }
 
     /// Returns which owners the mount of `path` shows.
     pub(crate) fn owners(&self, path: &Path) -> Owners {
         let is_native = self.filesystem.kind(&path.mount) == StoreKind::Directory;
-        if self.shows_posix(path) && (is_native || self.is_object_store(path)) {
+        if is_native || self.is_object_store(path) {
             self.settings.owners
         } else {
             Owners::Off

@@ -11,7 +11,7 @@ use larder_client::{
     Caller, DirectoryPage, Filesystem, Node, directory,
     message::{CacheOutcome, ListRequest, ListStart, StatReply, StatRequest},
 };
-use larder_core::{Freshness, Key, Path, Predictor, Result};
+use larder_core::{Error, Freshness, Key, Path, Predictor, Result};
 use parking_lot::Mutex;
 
 use super::{namespace::ResolvedEntry, scan_detector::ScanDetector, walk_detector::WalkDetector};
@@ -61,7 +61,13 @@ impl MetadataPrefetcher {
         let StatReply { status, outcome, .. } =
             filesystem.stat_looked_up(&current_grant(), path).await?;
         match outcome {
-            CacheOutcome::Hit => {}
+            // The default mode could admit readers that the stored one keeps out.
+            CacheOutcome::StaleIfError if status.attributes.is_none() => {
+                return Err(Error::unavailable(format!(
+                    "cannot tell the type and mode of {path} while its store is unreachable"
+                )));
+            }
+            CacheOutcome::Hit | CacheOutcome::StaleIfError => {}
             // The next files get their metadata with their content.
             _ if filesystem.expects_open(path) => self.scan_detector.reset(),
             _ => self.prefetch_metadata(directory, name),
@@ -106,9 +112,7 @@ impl MetadataPrefetcher {
         }
         let mut refresh = pin!(self.directories.refresh(directory));
         if poll!(&mut refresh).is_pending() {
-            if let Some(parent) = parent_directory(directory)
-                && self.directories.namespace.shows_posix(&parent)
-            {
+            if let Some(parent) = parent_directory(directory) {
                 self.prefetch_metadata(
                     &parent,
                     &directory.key.as_str()[parent.key.as_str().len()..],

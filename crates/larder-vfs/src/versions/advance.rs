@@ -10,7 +10,7 @@ use larder_staging::{Lineage, Succession, has_same_content};
 use super::state::Versions;
 use crate::{
     handles::{DraftHold, has_small_base},
-    inodes::{Inode, InodeKind, UsePosixMetadata},
+    inodes::{Inode, InodeKind},
     refusal::{Refusal, stranded},
 };
 
@@ -92,7 +92,7 @@ impl Versions {
         let this = Arc::clone(self);
         let handle = self.namespace.filesystem.reopen(&Caller::larder(), path, found.clone())?;
         let base = base.cloned();
-        let stat = self.names.defaults.stat(found, UsePosixMetadata::Yes);
+        let stat = self.names.defaults.stat(found);
         let rebase = TaskKind::Notification.spawn_on(&self.context.runtime, async move {
             let version = handle.status().version.clone();
             this.caches.count_move(number);
@@ -157,7 +157,7 @@ impl Versions {
             Inode::Draft(draft) => draft.rebase_metadata(
                 base,
                 found,
-                self.names.defaults.stat(found, UsePosixMetadata::Yes),
+                self.names.defaults.stat(found),
             ),
             _ if base.attributes == found.attributes => {}
             Inode::File(path, _) if self.names.inodes.is_current(number, inode) => {

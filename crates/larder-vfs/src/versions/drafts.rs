@@ -14,8 +14,8 @@ use larder_staging::{DataSource, Draft, OpenMode};
 use super::state::Versions;
 use crate::{
     handles::{ChangeCount, DraftHold, TakenFile, has_small_base},
-    inodes::{Inode, Link, UsePosixMetadata},
-    refusal::is_outdated,
+    inodes::{Inode, Link},
+    refusal::{is_outdated, read_only},
 };
 
 impl Versions {
@@ -31,7 +31,8 @@ impl Versions {
     ) -> Result<DraftHold> {
         let path = handle.path().clone();
         let files = &self.handles.files;
-        let drafts = self.names.drafts_of(&path)?;
+        // A read-only mount has drafts too, in which its readers follow the edits of other nodes.
+        let drafts = self.names.drafts.as_ref().ok_or_else(read_only)?;
         let changed = || Error::stale(format!("{path} has just changed"));
         let inode = self.names.inodes.reference(&Inode::File(path.clone(), status.clone()));
         let mut taken: Option<TakenFile> = None;
@@ -47,7 +48,7 @@ impl Versions {
             taken = Box::pin(self.take_over(inode.number, &handle)).await?;
         }
         let on_disk = taken.as_ref().map(|it| it.on_disk);
-        let stat = self.names.defaults.stat(&status, UsePosixMetadata::Yes);
+        let stat = self.names.defaults.stat(&status);
         let file = files.stored_file(handle);
         let insert = || {
             let mut draft = Draft::from_stored(&drafts.staging, inode.number, file, status, stat);

@@ -30,7 +30,7 @@ use larder_staging::{Draft, Succession};
 
 use super::state::Versions;
 use crate::{
-    inodes::{Inode, PeerDraftId, Stat, UsePosixMetadata},
+    inodes::{Inode, PeerDraftId, Stat},
     refusal::Refusal,
     store::ResolvedEntry,
 };
@@ -213,7 +213,7 @@ impl Versions {
         if succession.unwrap_or(Succession::Replaced) < least {
             return Ok(());
         }
-        let stat = self.names.defaults.stat(&found.status, UsePosixMetadata::Yes);
+        let stat = self.names.defaults.stat(&found.status);
         let file =
             self.handles.files.stored_file(filesystem.reopen(larder, &path, found.status)?);
         if draft.read_stored(file, stat).await? {

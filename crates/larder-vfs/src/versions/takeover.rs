@@ -34,7 +34,10 @@ impl Versions {
         (number, path): (u64, &Path),
         file: &File,
     ) -> bool {
-        let Ok(staging) = self.names.drafts_of(path).map(|it| &it.staging) else {
+        let is_writable = self.namespace.is_writable(path);
+        let may_follow = self.coordinator.follows_edits() && !self.namespace.is_immutable(path);
+        let drafts = self.names.drafts.as_ref().filter(|_| is_writable || may_follow);
+        let Some(staging) = drafts.map(|it| &it.staging) else {
             return BackingOwner::freeze(file);
         };
         let owner = BackingOwner::new(staging, &path.mount);
@@ -43,8 +46,9 @@ impl Versions {
             && file
                 .metadata()
                 .is_ok_and(|it| self.handles.files.io_modes.is_exclusive(number, it.ino()));
-        (can_take_over && owner.claim(file))
-            || (self.namespace.is_immutable(path) && BackingOwner::freeze(file))
+        // A frozen file that another node edits is stranded, which its readers are told.
+        let may_freeze = !is_writable || self.namespace.is_immutable(path);
+        (can_take_over && owner.claim(file)) || (may_freeze && BackingOwner::freeze(file))
     }
 
     /// Takes the backing file of the inode `number` from the cache, if a program uses it.

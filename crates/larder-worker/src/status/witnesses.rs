@@ -7,10 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use larder_core::{Clock, FixedCache, Key, Path, StoreKind, path::directories};
 use larder_meta::{MetaStore, MetadataEntry};
-use larder_protocol::wire::message::StatRequest;
+use larder_protocol::wire::{message::StatRequest, service::KnownMarker};
 
 use super::stat::StatResolver;
 use crate::{
+    listing::Lister,
     mount::{Mount, Subject},
     resources::Resources,
 };
@@ -82,6 +83,11 @@ impl DirectoryWitnesses {
         self.clock.timeout(REVALIDATION_TIMEOUT, stat).await?.ok()?;
         self.record(&path);
         self.age_if_fresh(&mount, &self.witness(path)?)
+    }
+
+    /// Returns what is known of a directory's marker without a request.
+    pub(crate) async fn known_marker(&self, marker: &Path, lister: &Lister) -> KnownMarker {
+        self.stats.known_marker(marker, lister, &self.meta).await
     }
 
     /// Returns some files that were below `name` when they were last seen, the latest first.

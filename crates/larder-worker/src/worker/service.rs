@@ -22,7 +22,7 @@ use larder_protocol::wire::{
     move_lock::{MoveGuard, Rename},
     prefetch::{PrefetchRequest, Prefetched},
     service::{
-        AdminService, ChangeListener, FreshnessService, LoadService, MetadataService,
+        AdminService, ChangeListener, FreshnessService, KnownMarker, LoadService, MetadataService,
         ReadPermissions, ReadService, StoreService, WriteService,
     },
     table::CachePolicy,
@@ -127,6 +127,11 @@ impl MetadataService for Worker {
     async fn known_directory(&self, name: &Path) -> Option<Duration> {
         self.catch_up.wait().await;
         self.witnesses.confirm(name).await
+    }
+
+    async fn known_marker(&self, marker: &Path) -> KnownMarker {
+        self.catch_up.wait().await;
+        self.witnesses.known_marker(marker, &self.lister).await
     }
 
     fn record_listing(&self, request: &ListRequest) {

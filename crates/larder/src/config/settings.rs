@@ -164,12 +164,12 @@ settings! {
         /// Larder. `auto` enables this where supported (Linux 6.9 or later, with CAP_SYS_ADMIN);
         /// `off` disables it.
         passthrough: Passthrough = "auto",
-        /// Show symbolic links, permissions and timestamps on read-only mounts, as writable mounts
-        /// do. Costs one request per file looked up.
-        metadata: bool = false,
+        /// Accepted and ignored: every mount shows symbolic links, permissions and timestamps.
+        metadata: Option<bool>,
         /// Which stored owners, groups and directory modes apply: those set through `larder`, `all`
-        /// including those of s3fs and rclone, or none (`off`), which ignores `chown`.
-        owners: Owners = "larder",
+        /// including those of s3fs and rclone, or none (`off`), which ignores `chown`. Defaults to
+        /// `all` if other users can enter the mount, and otherwise to `larder`.
+        owners: Option<Owners>,
         /// Mount that stores the mount point's `.Trash-UID` directory, where Jupyter and file
         /// managers move deleted files. Defaults to the writable mount, if there is exactly one.
         trash: Option<String>,

@@ -30,9 +30,9 @@ pub(crate) fn availability(config: &Config) -> Check {
     }
     let owners = match config.fuse.owners {
         _ if !config.fuse.allow_other => "",
-        Owners::Larder => "; the owners that s3fs or rclone wrote need fuse.owners = \"all\"",
-        Owners::All => "",
-        Owners::Off => "; chown is ignored, because fuse.owners is \"off\"",
+        Some(Owners::Larder) => "; the owners that s3fs or rclone wrote need fuse.owners = \"all\"",
+        Some(Owners::All) | None => "",
+        Some(Owners::Off) => "; chown is ignored, because fuse.owners is \"off\"",
     };
     Check::new(Verdict::Ok, subject, format!("/dev/fuse is available{owners}"))
 }

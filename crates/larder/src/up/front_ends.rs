@@ -414,7 +414,6 @@ fn fuse_settings(
     larder_fuse::Settings {
         allow_other: config.fuse.allow_other,
         passthrough: config.fuse.passthrough,
-        metadata: config.fuse.metadata,
         owners: config.fuse.owners,
         trash: config.fuse.trash.clone(),
         view: view.clone(),
