@@ -239,8 +239,9 @@ settings! {
         /// File with the secret shared by all nodes, such as the output of `openssl rand -hex 32`.
         /// Without it, the node can listen only on a loopback address.
         key_file: Option<PathBuf>,
-        /// Encrypt traffic between nodes. When enabled, the node rejects unencrypted connections.
-        tls: bool = false,
+        /// Encrypt traffic between nodes, and reject unencrypted connections. All nodes need the
+        /// same value.
+        tls: bool = true,
         /// Zone of this node, for networks that charge for cross-zone traffic. Nodes read only from
         /// peers in their own zone, so each zone fetches from the store once. Loads and pins cover
         /// [every zone](cluster.md#zones).
