@@ -148,8 +148,11 @@ impl MountTable {
         if local.is_empty() {
             return Ok(());
         }
-        let is_own = |it: &Arc<dyn QueuedUploads>| own.is_some_and(|own| std::ptr::addr_eq(own, Arc::as_ptr(it)));
-        let others = Vec::from_iter(local.iter().filter(|it| !is_own(it)).map(|it| it.wait_for(scope)));
+        let is_own = |it: &Arc<dyn QueuedUploads>| {
+            own.is_some_and(|own| std::ptr::addr_eq(own, Arc::as_ptr(it)))
+        };
+        let others =
+            Vec::from_iter(local.iter().filter(|it| !is_own(it)).map(|it| it.wait_for(scope)));
         try_join_all(others).await?;
         for alias in self.aliases(scope) {
             try_join_all(local.iter().map(|it| it.wait_for(scope.moved_to(&alias)))).await?;

@@ -67,7 +67,12 @@ impl Ownership {
         let native = attributes.field(NATIVE).filter(|_| owners != Owners::Off);
         let mut values = native.unwrap_or_default().split(':').map(|it| it.parse().ok());
         let mut next = || values.next().flatten();
-        Self { uid: self.uid.or(next()), gid: self.gid.or(next()), mode: self.mode.or(next()), ..self }
+        Self {
+            uid: self.uid.or(next()),
+            gid: self.gid.or(next()),
+            mode: self.mode.or(next()),
+            ..self
+        }
     }
 
     /// Reports these owners and this mode as the real ones, for [`Self::or_native`].

@@ -45,7 +45,13 @@ pub(crate) struct StagingArea {
 impl StagingBacklog {
     /// Creates a view of the `staging` and `uploads` directories.
     pub fn new(staging: PathBuf, uploads: PathBuf) -> Self {
-        Self { staging, uploads, watched: Arc::default(), scan_lock: Arc::default(), sync_lock: Arc::default() }
+        Self {
+            staging,
+            uploads,
+            watched: Arc::default(),
+            scan_lock: Arc::default(),
+            sync_lock: Arc::default(),
+        }
     }
 
     /// Reports the staging directory of `drafts` from memory, for as long as they exist.

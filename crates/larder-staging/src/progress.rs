@@ -95,7 +95,8 @@ impl Draft {
                 let is_idle = state.progress.retry == RetryDemand::None;
                 let has_failed = has_demanded && is_idle && state.progress.is_refused();
                 let is_stalled = last_sending + BARRIER_STALL_MAX < clock.elapsed();
-                let is_held = state.writers > 0 && last_sending + RELEASE_WAIT_MAX < clock.elapsed();
+                let is_held =
+                    state.writers > 0 && last_sending + RELEASE_WAIT_MAX < clock.elapsed();
                 if has_failed || is_stalled || is_held {
                     return Err(state.not_saved());
                 }

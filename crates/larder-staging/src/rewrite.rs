@@ -108,7 +108,8 @@ impl Draft {
             return false;
         }
         if let DataSource::Staged(staged) = &state.source
-            && self.staging
+            && self
+                .staging
                 .keep_aside(staged, &state.path, "the store refused its upload and its removal")
                 .is_none()
         {

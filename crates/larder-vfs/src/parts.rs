@@ -102,12 +102,7 @@ impl VfsParts {
     pub(crate) fn namespace(&self) -> Namespace {
         let Self { owners, allows_others, is_id_mappable, .. } = *self;
         let can_write = self.staging.is_some();
-        let settings = NamespaceSettings {
-            can_write,
-            owners,
-            allows_others,
-            is_id_mappable,
-        };
+        let settings = NamespaceSettings { can_write, owners, allows_others, is_id_mappable };
         Namespace::new(Arc::clone(&self.filesystem), settings)
     }
 }

@@ -70,7 +70,10 @@ async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<Vec<Job
     Ok(Json(reports))
 }
 
-async fn start(call: Call, JsonBody(body): JsonBody<JobBody, JOB_VALUES_MAX>) -> JsonReply<JobReport> {
+async fn start(
+    call: Call,
+    JsonBody(body): JsonBody<JobBody, JOB_VALUES_MAX>,
+) -> JsonReply<JobReport> {
     let JobBody {
         work,
         seen,

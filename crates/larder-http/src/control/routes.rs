@@ -15,6 +15,7 @@ use http::{
     HeaderValue, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
+use larder_client::filesystem::BarrierKind;
 use larder_client::{
     ReadOptions,
     message::{CacheRequest, DiskReport, ListPage, ListRequest, ListStart, StatRequest},
@@ -22,7 +23,6 @@ use larder_client::{
 use larder_control::{BenchBody, ExplainResponse, StatResponse, StatusDocument};
 use larder_core::{ByteRange, Error, Path, RangeSpec};
 use larder_overview::{Overview, Viewer};
-use larder_client::filesystem::BarrierKind;
 use serde::Deserialize;
 
 use super::{admin, change, idle, jobs, rights, snapshots};

@@ -25,9 +25,7 @@ use tokio::sync::watch;
 
 use super::{
     announced::{Counted, Reach},
-    exchange::{
-        ANNOUNCEMENT_TIMEOUT, QueueExchange, RECALL_PAUSE, RECALL_WAIT_MAX, RecallOutcome,
-    },
+    exchange::{ANNOUNCEMENT_TIMEOUT, QueueExchange, RECALL_PAUSE, RECALL_WAIT_MAX, RecallOutcome},
     messages::{Awaited, NodeDirectories, QueueMessage, Recall},
 };
 
@@ -45,7 +43,8 @@ impl PeerBarriers for BarrierRoute {
     }
 
     async fn pass(&self, barrier: PeerBarrier) -> Result<()> {
-        let exchange = self.0.upgrade().ok_or_else(|| Error::unavailable("the node is stopping"))?;
+        let exchange =
+            self.0.upgrade().ok_or_else(|| Error::unavailable("the node is stopping"))?;
         waiting(Wait::Peer, exchange.pass(barrier)).await
     }
 
@@ -81,10 +80,13 @@ impl QueueExchange {
 
     /// Makes barriers ask for directories that a previous process or a third node knew of.
     pub fn add_peer_directories(self: &Arc<Self>, known: &[NodeDirectories]) {
-        for NodeDirectories { node, directories } in known.iter().filter(|it| it.node != self.node())
+        for NodeDirectories { node, directories } in
+            known.iter().filter(|it| it.node != self.node())
         {
             let mut announced = self.announced.write();
-            directories.iter().for_each(|it| announced.insert_silent(*node, it, self.members.now()));
+            directories
+                .iter()
+                .for_each(|it| announced.insert_silent(*node, it, self.members.now()));
             drop(announced);
             self.start_maintenance(&tokio::runtime::Handle::current());
         }
@@ -181,7 +183,8 @@ impl QueueExchange {
         expired.retain(|it| responding.contains(&it.node));
         let review = async |NodeDirectories { node, directories }| {
             let message = QueueMessage::ReviewDirectories(directories.clone());
-            let reply = self.members.call::<Vec<String>>(node, &message, ANNOUNCEMENT_TIMEOUT).await;
+            let reply =
+                self.members.call::<Vec<String>>(node, &message, ANNOUNCEMENT_TIMEOUT).await;
             let Ok(settled) = reply else { return };
             let mut announced = self.announced.write();
             settled.iter().for_each(|uri| announced.remove_if_older(node, uri, asked_at));

@@ -16,7 +16,9 @@ use std::{
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use larder_async_trait::async_trait;
-use larder_client::{Filesystem, MountRecord, QueuePermit, UploadScope, directory::root, filesystem::PeerBarriers};
+use larder_client::{
+    Filesystem, MountRecord, QueuePermit, UploadScope, directory::root, filesystem::PeerBarriers,
+};
 use larder_core::{
     Error, Result, TaskKind,
     background::spawn_service_on,
@@ -28,7 +30,8 @@ use tokio::runtime;
 use super::{
     announced::{AnnouncedDirectories, Counted, Reach},
     messages::{
-        ANNOUNCEMENT_INTERVAL, ANNOUNCEMENT_TTL, Announcement, Awaited, KnownDirectories, NodeDirectories, QueueMessage, Recall, RecallReply,
+        ANNOUNCEMENT_INTERVAL, ANNOUNCEMENT_TTL, Announcement, Awaited, KnownDirectories,
+        NodeDirectories, QueueMessage, Recall, RecallReply,
     },
     own::OwnDirectories,
 };
@@ -152,7 +155,8 @@ impl QueueExchange {
         self.catch_up_if_new().await;
         let uri = mount.store_uri(&root(mount.name.clone()).key) + key;
         let is_name = matches!(scope, UploadScope::Name(_) | UploadScope::Parents(_));
-        let select = || self.announced.read().select(&uri, reach, Counted::CurrentAt(self.members.now()));
+        let select =
+            || self.announced.read().select(&uri, reach, Counted::CurrentAt(self.members.now()));
         let deadline = self.members.now() + RECALL_WAIT_MAX;
         let recall_from = async |holder: u64| {
             while let Some(directories) = select().remove(&holder) {
@@ -182,7 +186,9 @@ impl QueueExchange {
                 directories.iter().for_each(|uri| self.announced.write().remove(node, uri));
                 encode(&())
             }
-            QueueMessage::ReviewDirectories(directories) => encode(&self.settled(directories).await),
+            QueueMessage::ReviewDirectories(directories) => {
+                encode(&self.settled(directories).await)
+            }
             QueueMessage::ListQueues => encode(&self.known_directories()),
             QueueMessage::RecallDirectories(recall) => encode(&self.answer(recall).await),
         })

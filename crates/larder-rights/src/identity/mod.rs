@@ -188,7 +188,8 @@ impl Identity {
                 statement: Some("the place of snapshots".into()),
             };
         }
-        let mut further = self.further.iter().map(|it| it.authorize(request, context, store_decides));
+        let mut further =
+            self.further.iter().map(|it| it.authorize(request, context, store_decides));
         if let Some(denial) = further.find(|it| !it.allowed) {
             return denial;
         }

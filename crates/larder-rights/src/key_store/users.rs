@@ -24,7 +24,8 @@ impl ReplicatedKeyStore {
     /// Brings the map in line with this node's configuration, and returns the changed entries.
     pub(super) fn publish_users(&self) -> Result<Vec<String>> {
         let Some(own) = self.rights.configured_users() else { return Ok(Vec::new()) };
-        let own: BTreeSet<_> = own.iter().map(|(uid, key)| format!("{PREFIX}{uid}:{key}")).collect();
+        let own: BTreeSet<_> =
+            own.iter().map(|(uid, key)| format!("{PREFIX}{uid}:{key}")).collect();
         let published: BTreeSet<String> = self.map.local(PUBLISHED);
         let mut records = self.records.lock();
         let map = self.map.snapshot();

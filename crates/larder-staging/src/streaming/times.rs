@@ -8,7 +8,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::{layout::PART_SIZE, state::{LastWrite, StreamedUpload}};
+use super::{
+    layout::PART_SIZE,
+    state::{LastWrite, StreamedUpload},
+};
 use crate::draft::{Draft, DraftState};
 
 /// The parts that a file has when its upload begins.

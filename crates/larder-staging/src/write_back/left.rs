@@ -14,11 +14,7 @@ use larder_client::{
 };
 use larder_core::{Error, Path, Result, unblock};
 
-use super::{
-    losses::Losses,
-    name_record::NAME_RECORD,
-    name_table::NameRecord,
-};
+use super::{losses::Losses, name_record::NAME_RECORD, name_table::NameRecord};
 use crate::{
     backlog::StagingBacklog,
     key_directories::staging_directories,

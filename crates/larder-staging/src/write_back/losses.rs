@@ -161,7 +161,8 @@ impl Loss {
 fn failure(paths: &[Option<Path>]) -> Result<()> {
     let Some((first, others)) = paths.split_first() else { return Ok(()) };
     let first = first.as_ref().map_or_else(|| "a file".to_owned(), Path::to_string);
-    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    let more =
+        if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     Err(Error::unavailable(format!(
         "the change of {first}{more} has not reached the store; the log says why, and `larder \
          status --verbose` shows the files that were set aside"

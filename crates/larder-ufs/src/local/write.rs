@@ -22,8 +22,8 @@ use std::{
 use bytes::Bytes;
 use futures::StreamExt;
 use larder_core::{
-    Attribute, Attributes, Error, FileStatus, Key, PosixMetadata, Result,
-    Version, attribute::field, fence,
+    Attribute, Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version,
+    attribute::field, fence,
 };
 use rustix::{
     fs::{

@@ -10,11 +10,7 @@ use larder_staging::{Draft, Lineage, StatFields};
 
 use super::setattr::StoredChanges;
 use crate::{
-    coordinator::Change,
-    inodes::Inode,
-    refusal::is_outdated,
-    saves::SaveReason,
-    vfs::Vfs,
+    coordinator::Change, inodes::Inode, refusal::is_outdated, saves::SaveReason, vfs::Vfs,
 };
 
 impl Vfs {
@@ -105,9 +101,7 @@ impl Vfs {
     ) -> Result<()> {
         self.names.drafts_of(path)?;
         let requested = self.stat_after(status, changes);
-        if requested == self.names.defaults.stat(status)
-            && changes.ownership.is_empty()
-        {
+        if requested == self.names.defaults.stat(status) && changes.ownership.is_empty() {
             return Ok(());
         }
         if self.context.begin_change()
@@ -194,8 +188,7 @@ impl Vfs {
             before == Ownership::of(&attributes, Owners::Larder)
         };
         let found = self.namespace.revalidated_status(path).await.ok().filter(has_ownership);
-        let found =
-            found.filter(|it| self.names.defaults.stat(it) == requested);
+        let found = found.filter(|it| self.names.defaults.stat(it) == requested);
         found.map(|it| self.names.inodes.rebind(number, Inode::File(path.clone(), it))).is_some()
     }
 }

@@ -369,7 +369,9 @@ impl Directories {
         let reply = match self.filesystem.stat(&Caller::larder(), request).await {
             Err(error) if error.is_transient() => return Err(error),
             // Metadata that bridges an outage may lack the mode.
-            Ok(it) if it.status.attributes.is_none() && it.outcome == CacheOutcome::StaleIfError => {
+            Ok(it)
+                if it.status.attributes.is_none() && it.outcome == CacheOutcome::StaleIfError =>
+            {
                 return Err(Error::unavailable("the store is unreachable"));
             }
             reply => reply.ok(),

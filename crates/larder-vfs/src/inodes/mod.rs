@@ -8,8 +8,7 @@ mod peer_draft;
 mod table;
 
 pub(crate) use attribute::{
-    AttributeDefaults, DRAFT_TTL, ENTRY_TTL_MAX, MOUNT_TTL,
-    WRITABLE_DIRECTORY_TTL, entry_ttl,
+    AttributeDefaults, DRAFT_TTL, ENTRY_TTL_MAX, MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl,
 };
 pub use attribute::{Entry, Stat};
 pub(crate) use inode::{

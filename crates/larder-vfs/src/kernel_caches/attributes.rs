@@ -124,8 +124,7 @@ impl KernelCaches {
 
     pub(crate) fn followed_path(&self, inode: &Inode) -> Option<Path> {
         let is_listed = matches!(inode, Inode::File(_, status) if status.attributes.is_none());
-        (self.coordinator.follows_edits() && !is_listed)
-            .then(|| inode.file_path())?
+        (self.coordinator.follows_edits() && !is_listed).then(|| inode.file_path())?
     }
 
     /// Clears the set-ID bits of a file to which an unprivileged program writes.

@@ -65,11 +65,7 @@ impl Namespace {
     /// Returns which owners the mount of `path` shows.
     pub(crate) fn owners(&self, path: &Path) -> Owners {
         let is_native = self.filesystem.kind(&path.mount) == StoreKind::Directory;
-        if is_native || self.is_object_store(path) {
-            self.settings.owners
-        } else {
-            Owners::Off
-        }
+        if is_native || self.is_object_store(path) { self.settings.owners } else { Owners::Off }
     }
 
     /// Returns whether `path` is in an object store or snapshot, which has no native directory

@@ -154,11 +154,9 @@ impl Versions {
         found: &FileStatus,
     ) {
         match inode {
-            Inode::Draft(draft) => draft.rebase_metadata(
-                base,
-                found,
-                self.names.defaults.stat(found),
-            ),
+            Inode::Draft(draft) => {
+                draft.rebase_metadata(base, found, self.names.defaults.stat(found))
+            }
             _ if base.attributes == found.attributes => {}
             Inode::File(path, _) if self.names.inodes.is_current(number, inode) => {
                 let is_unchanged =

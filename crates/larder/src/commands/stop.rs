@@ -11,7 +11,10 @@ use larder_keeper::KeeperLink;
 use larder_staging::StagingBacklog;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{failed_uploads::{self, shell_quote}, server};
+use super::{
+    failed_uploads::{self, shell_quote},
+    server,
+};
 use crate::{
     exit::{CliError, CliResult, Exit},
     machine::is_alive,

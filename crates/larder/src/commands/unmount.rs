@@ -4,7 +4,10 @@
 
 use std::{ffi::OsString, os::unix::process::CommandExt, path::Path, process::Command};
 
-use super::{block_on, stop::{check_nothing_lost, flush}};
+use super::{
+    block_on,
+    stop::{check_nothing_lost, flush},
+};
 use crate::{
     exit::{CliError, CliResult, Exit},
     standalone::state_of_mounted,

@@ -59,7 +59,12 @@ pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
 
 impl WriteBack {
     /// Call this before anything is mounted.
-    pub(super) fn new(config: &Config, state: &StateDirectory, components: &ServerComponents, backlog: &Arc<StagingBacklog>) -> Result<Arc<Self>> {
+    pub(super) fn new(
+        config: &Config,
+        state: &StateDirectory,
+        components: &ServerComponents,
+        backlog: &Arc<StagingBacklog>,
+    ) -> Result<Arc<Self>> {
         let ServerComponents { worker, filesystem, .. } = components;
         let directories = directories(config)?;
         for path in directories.iter().filter(|it| !filesystem.is_writable(&it.mount)) {
