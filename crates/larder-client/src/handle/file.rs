@@ -11,7 +11,7 @@ use std::{
 
 use larder_core::{
     ByteRange, ContentId, Error, FileContent, FileStatus, PageIndex, Path, RangeSpec, Result,
-    request,
+    prefetch::StatPredictor, request,
 };
 use larder_protocol::wire::{
     message::{ReadRequest, RepeatedReads},
@@ -54,6 +54,8 @@ pub struct FileHandle {
     pub(super) access: AccessRecord,
     pub(super) account: Arc<UsageAccount>,
     pub(super) guard: Option<TransferGuard>,
+    /// Learns at the close whether files of this size are read entirely.
+    pub(super) lookups: Option<Arc<StatPredictor>>,
 }
 
 /// The read history of a handle.
@@ -66,6 +68,8 @@ pub(super) struct ReadHistory {
     windows: Vec<Weak<ExtentWindow>>,
     /// Reads that bypassed the worker and have not been reported to it yet.
     repeated: Vec<ByteRange>,
+    /// The bytes that this handle has read.
+    own_bytes: u64,
     /// The bytes that all handles have read of this file, if they are being counted.
     pub(super) read_bytes: Option<Arc<AtomicU64>>,
 }
@@ -152,6 +156,7 @@ impl FileHandle {
         let ahead_max = self.model.get().map_or(u64::MAX, |model| model.record_read(range));
         let mut reads = self.reads.lock();
         reads.strides.record(range);
+        reads.own_bytes += range.length();
         if let Some(counter) = &reads.read_bytes {
             counter.fetch_add(range.length(), Ordering::Relaxed);
         }
@@ -199,6 +204,9 @@ impl FileHandle {
 
 impl Drop for FileHandle {
     fn drop(&mut self) {
+        if let Some(lookups) = &self.lookups {
+            lookups.record_close(self.status.length, self.reads.get_mut().own_bytes);
+        }
         self.report_repeated();
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use larder_core::{ContentId, FileContent, FileStatus, Path, Result};
+use larder_core::{ContentId, FileContent, FileStatus, Path, Result, prefetch::StatPredictor};
 use larder_protocol::wire::{message::StatRequest, service::ReadService};
 use parking_lot::Mutex;
 use tokio::runtime;
@@ -82,6 +82,8 @@ impl FileOpener {
     ) -> Result<FileHandle> {
         let mounts_revision = self.mounts.revision().into();
         let file = self.mounts.file_id(path)?;
+        let lookups =
+            StatPredictor::learns_from(status.length).then(|| Arc::clone(&self.tree.opens));
         Ok(FileHandle {
             path: path.clone(),
             content: FileContent {
@@ -97,6 +99,7 @@ impl FileOpener {
             access,
             account: self.authorizer.usage().account(caller, path.mount.as_str(), path.key.name()),
             guard,
+            lookups,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_core::{
     ByteRange, Clock, ErrorKind, MissingAttributes, Path, Predictor, PrefetchScheduler, RangeSpec,
-    Result, prefetch::StatPredictor,
+    Result,
 };
 use larder_protocol::wire::message::{StatReply, StatRequest};
 use tokio::runtime::Handle;
@@ -105,7 +105,7 @@ impl StatResolver {
             // If the fetch fails, the request below reports the error.
             let _ = cursor.next_chunk().await;
         }
-        let span = StatPredictor::lookup_span(known.map(|status| status.length));
+        let span = self.scheduler.stats.predicted_span(known.map(|status| status.length));
         self.stat_and_load(mount, path, intent, (Predictor::Lookup, span)).await
     }
 
