@@ -6,6 +6,7 @@ import time
 
 import pytest
 from botocore.exceptions import ClientError
+from support.harness import FULL, until
 
 CONFIG = '[[mount]]\nname = "lake"\nuri = "s3://{}"\nfreshness = "2s"\n{}'
 
@@ -41,3 +42,20 @@ def test_an_outage(origin, bucket, proxy, make_larder, tmp_path, grace):
     assert "has not answered whether /lake/unseen is a directory" in larder.cli("explain", "/lake/unseen").stderr
     proxy.faults()
     assert larder.s3.get_object(Bucket="lake", Key="kept")["Body"].read() == body, "and back"
+
+
+@pytest.mark.parametrize("has_restarted", [False, pytest.param(True, marks=FULL)])
+def test_a_deep_path_is_read_on_the_mount_while_the_store_hangs(origin, bucket, proxy, make_larder, tmp_path, has_restarted):
+    origin.s3.put_object(Bucket=bucket, Key="models/small/v1/config", Body=b"hello")
+    larder = make_larder({}, config=CONFIG.format(bucket, 'stale_if_error = "10m"\n'), fuse=tmp_path / "mnt")
+    larder.start()
+    on_mount = tmp_path / "mnt/lake/models/small/v1/config"
+    assert on_mount.read_bytes() == b"hello"
+    if has_restarted:
+        larder.stop(), larder.start()
+    proxy.faults({"match": {}, "action": {"delay": {"ms": 120_000}}})
+    time.sleep(2.5)
+    assert [on_mount.read_bytes() for _ in range(3)] == [b"hello"] * 3
+    origin.s3.put_object(Bucket=bucket, Key="models/small/v1/config", Body=b"newer")
+    proxy.faults()
+    until(lambda: on_mount.read_bytes() == b"newer")

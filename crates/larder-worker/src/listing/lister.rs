@@ -26,7 +26,7 @@ use crate::{
     invalidation::Invalidator,
     listing_cache::{CachedListing, ListKey, ListingCache, ListingState, PageEnds, ServedVersions},
     mount::{LOG_LISTING_AGE_MAX, Mount, Subject, WorkerMounts},
-    open::{STALE_FALLBACK_TIMEOUT, check_length},
+    open::check_length,
     peers::PeerRouter,
     replaced::{PageInheritance, VERIFY_BYTES_MAX},
     resources::Resources,
@@ -262,13 +262,17 @@ impl Lister {
             }
         });
         let fetch = self.fetch_listing_shared(mount, &key, recency, Requester::ThisNode);
+        let timeout = fallback.as_ref().map(|listed| {
+            mount.fallback_timeout(&key.request.prefix, self.age(listed), self.clock.steady())
+        });
         let result = tokio::select! {
             biased;
             result = Cause::scope_if(cause, fetch) => result,
-            () = self.clock.sleep(STALE_FALLBACK_TIMEOUT), if fallback.is_some() => {
+            () = self.clock.sleep(timeout.unwrap_or_default()), if timeout.is_some() => {
                 Err(Error::unavailable("the store did not respond in time"))
             }
         };
+        mount.outage.record(&result, self.clock.steady());
         // Don't cache the continuation pages of a job's recursive listing: they are never requested
         // again, so each run of the job would add new ones.
         if now && key.request.delimiter.is_none() && key.request.start != ListStart::Beginning {

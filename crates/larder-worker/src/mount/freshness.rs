@@ -11,6 +11,7 @@ use larder_protocol::wire::message::{ListPage, ListRequest};
 
 use super::{
     freshness_rules::FreshnessRule,
+    outage::STALE_FALLBACK_TIMEOUT,
     state::Mount,
     verdict::{Evidence, Reason, Subject, Verdict, verdict},
 };
@@ -74,6 +75,11 @@ impl Mount {
             Freshness::MaxAge(limit) => age <= limit.saturating_add(grace),
             Freshness::Always => age <= grace,
         }
+    }
+
+    /// Returns how long to wait for the store, if metadata about `key` of this age can stand in.
+    pub(crate) fn fallback_timeout(&self, key: &str, age: Duration, now: UnixMillis) -> Duration {
+        if self.allows_stale(key, age) { self.outage.timeout(now) } else { STALE_FALLBACK_TIMEOUT }
     }
 
     /// Returns the longest freshness and the longest `stale_if_error` of any file.

@@ -5,12 +5,13 @@
 //! the store (`streams`), when its files were changed (`timeline`) or purged (`purge_times`),
 //! how new the files seen on it are (`watermark`) and which peers timed out on it (`unresponsive`).
 //! `verdict` decides whether cached metadata may be used, and `denials` whether a listing may
-//! renew it.
+//! renew it. `outage` decides how long a reader waits before it gets stale metadata.
 
 mod cost;
 mod denials;
 mod freshness;
 mod freshness_rules;
+mod outage;
 mod purge_times;
 mod state;
 mod streams;

@@ -28,9 +28,9 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::sync::OnceCell;
 
 use super::{
-    cost::StoreCost, denials::LastDenial, freshness_rules::FreshnessRules, purge_times::PurgeTimes,
-    streams::StreamController, timeline::Timeline, unresponsive::UnresponsivePeers,
-    watermark::Watermark,
+    cost::StoreCost, denials::LastDenial, freshness_rules::FreshnessRules, outage::Outage,
+    purge_times::PurgeTimes, streams::StreamController, timeline::Timeline,
+    unresponsive::UnresponsivePeers, watermark::Watermark,
 };
 
 /// A file up to this size is uploaded instead of copied if its name must be unused. That takes as
@@ -69,6 +69,7 @@ pub(crate) struct Mount {
     /// Peers that recently timed out on a request for this mount.
     pub(crate) unresponsive_peers: UnresponsivePeers,
     pub(super) freshness_rules: Arc<FreshnessRules>,
+    pub(crate) outage: Outage,
     last_error: Mutex<Option<String>>,
 }
 
@@ -201,6 +202,7 @@ impl Mount {
             account,
             unresponsive_peers: UnresponsivePeers::default(),
             freshness_rules,
+            outage: Outage::default(),
             last_error: Mutex::default(),
         }
     }

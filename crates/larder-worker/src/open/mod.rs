@@ -14,4 +14,3 @@ mod store;
 pub(crate) use opened::{OpenIntent, ResolvedFile, check_length, no_such_file};
 pub(crate) use opener::Opener;
 pub(crate) use span::PART_SIZE;
-pub(crate) use store::STALE_FALLBACK_TIMEOUT;

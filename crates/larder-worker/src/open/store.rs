@@ -34,9 +34,6 @@ use crate::{
     replaced::VERIFY_BYTES_MAX,
 };
 
-/// How long a reader waits for the store if stale metadata may be served instead.
-pub(crate) const STALE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The arguments of an open that also reads data, including the previously cached metadata.
 struct BytesRequest<'a> {
     span: RangeSpec,
@@ -86,15 +83,16 @@ impl Opener {
         let before = known.as_ref().and_then(|it| it.state.status().cloned());
         let requested_at = self.clock.timestamp();
         let request = self.send_open_request(&file, before.as_ref(), &priority);
-        let present = known.as_ref().filter(|_| before.is_some());
-        let allows_stale = present.is_some_and(|known| self.bridges_outage(mount, path, known));
         let result = tokio::select! {
             biased;
             result = request => result,
-            () = self.foreground_timeout(&priority, STALE_FALLBACK_TIMEOUT), if allows_stale => {
+            () = self.fallback_timeout(&file, known.as_ref(), &priority) => {
                 Err(Error::unavailable("the store did not respond in time"))
             }
         };
+        if !matches!(result, Ok(OpenResponse::FromPeer(..))) {
+            mount.outage.record(&result, self.clock.steady());
+        }
         self.raise_watermark(&file, result.as_ref().ok().and_then(OpenResponse::new_status)).await;
         let is_from_cache = matches!(&result, Ok(OpenResponse::FromPeer(_, age)) if !age.is_zero());
         let (result, requested_at) = resolve_peer_response(path, result, requested_at);
@@ -219,11 +217,22 @@ impl Opener {
         }
     }
 
-    /// Waits until a foreground reader needs this request, then sleeps for `time`. Never completes
-    /// for a request that only background jobs wait for.
-    async fn foreground_timeout(&self, priority: &Priority, time: Duration) {
+    /// Completes when a reader should get the stale entry `known`. Never completes if that may not
+    /// be served, or for a request that only background jobs wait for.
+    async fn fallback_timeout(
+        &self,
+        FileToOpen { mount, path, .. }: &FileToOpen,
+        known: Option<&MetadataEntry>,
+        priority: &Priority,
+    ) {
+        let present = known.filter(|it| it.state.status().is_some());
+        let Some(known) = present.filter(|it| self.bridges_outage(mount, path, it)) else {
+            return std::future::pending().await;
+        };
         priority.raised().await;
-        self.clock.sleep(time).await;
+        let now = self.clock.steady();
+        let timeout = mount.fallback_timeout(path.key.name(), now.since(known.checked_at), now);
+        self.clock.sleep(timeout).await;
     }
 
     /// Rejects a response whose file length is unsupported, or differs from the length cached for

@@ -7,7 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use larder_core::{Clock, FixedCache, Key, Path, StoreKind, path::directories};
 use larder_meta::{MetaStore, MetadataEntry};
-use larder_protocol::wire::{message::StatRequest, service::KnownMarker};
+use larder_protocol::wire::{
+    message::{CacheOutcome, StatRequest},
+    service::KnownMarker,
+};
 
 use super::stat::StatResolver;
 use crate::{
@@ -77,10 +80,21 @@ impl DirectoryWitnesses {
         if let Some(age) = witnesses.iter().find_map(|it| self.age_if_fresh(&mount, it)) {
             return Some(age);
         }
-        let path = witnesses.into_iter().next()?.path;
-        self.take_revalidation(name)?;
+        let Witness { path, known } = witnesses.into_iter().next()?;
+        let now = self.clock.steady();
+        // Listings do not outlast a restart, so only a witness may be able to bridge an outage.
+        let has_fallback = mount.allows_stale(path.key.name(), now.since(known.checked_at));
+        if !(has_fallback && mount.outage.is_ongoing(now)) {
+            self.take_revalidation(name)?;
+        }
         let stat = Box::pin(self.stats.handle_stat(StatRequest::new(path.clone())));
-        self.clock.timeout(REVALIDATION_TIMEOUT, stat).await?.ok()?;
+        let reply = match has_fallback {
+            true => stat.await.ok()?,
+            false => self.clock.timeout(REVALIDATION_TIMEOUT, stat).await?.ok()?,
+        };
+        if reply.outcome == CacheOutcome::StaleIfError {
+            return Some(reply.age);
+        }
         self.record(&path);
         self.age_if_fresh(&mount, &self.witness(path)?)
     }
