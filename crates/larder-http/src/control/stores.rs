@@ -23,8 +23,9 @@ pub struct StoreProbe {
 }
 
 pub(super) fn router(StoreProbe { preconditions, compatibility }: StoreProbe) -> Router {
-    let test =
-        async move |JsonBody(mount)| compatibility(mount).await.map(Json).map_err(ApiError::from);
+    let test = async move |JsonBody(mount): JsonBody<String>| {
+        compatibility(mount).await.map(Json).map_err(ApiError::from)
+    };
     Router::new()
         .route("/v1/stores/probe", post(async move || Json(preconditions().await)))
         .route("/v1/stores/test", post(test))

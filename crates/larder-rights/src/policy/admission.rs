@@ -38,13 +38,13 @@ impl Policy {
         Self::parse(text, mistakes::name_or_placeholder(user), "")?.check_cost()?;
         let refused =
             mistakes::find(text, user, mounts).into_iter().find(|it| match it.consequence {
-                Consequence::AllowsLess => false,
-                Consequence::AllowsMore => true,
-                Consequence::AllowsMoreOrNamesLaterMount => unknown == UnknownMounts::Refuse,
+                Consequence::PermissionIsVoid => false,
+                Consequence::RestrictionIsVoid => true,
+                Consequence::UnknownMountIsUnrestricted => unknown == UnknownMounts::Refuse,
             });
         let Some(refused) = refused else { return Ok(()) };
         let has_flag =
-            refused.consequence == Consequence::AllowsMoreOrNamesLaterMount && !user.is_empty();
+            refused.consequence == Consequence::UnknownMountIsUnrestricted && !user.is_empty();
         let hint = if has_flag { "; for a later mount, add --allow-unknown-mounts" } else { "" };
         Err(Error::invalid(refused.message + hint))
     }

@@ -37,11 +37,11 @@ pub(super) struct Mistake {
 pub(super) enum Consequence {
     /// Requests are denied, which their sender notices. Data catalogs generate such policies, and
     /// their users can't edit them.
-    AllowsLess,
+    PermissionIsVoid,
     /// A restriction has no effect, which nobody notices.
-    AllowsMore,
+    RestrictionIsVoid,
     /// A restriction has no effect on the mounts that this node has now.
-    AllowsMoreOrNamesLaterMount,
+    UnknownMountIsUnrestricted,
 }
 
 /// A statement with the items that it lists, each with its place in the document.
@@ -142,7 +142,11 @@ impl<'a> Inspected<'a> {
             item.known.is_empty() && !is_harmless && (denies_a_mount || is_for_larder(item.text))
         });
         unknown.map(move |ActionItem { location, text, .. }| Mistake {
-            consequence: if restricts { Consequence::AllowsMore } else { Consequence::AllowsLess },
+            consequence: if restricts {
+                Consequence::RestrictionIsVoid
+            } else {
+                Consequence::PermissionIsVoid
+            },
             message: format!(
                 "{location}: {text:?} matches no action that Larder checks, so it has no effect; \
                  correct its spelling or remove it"
@@ -178,8 +182,8 @@ impl<'a> Inspected<'a> {
         };
         let mistakes = unknown.map(|ResourceItem { location, text, .. }| Mistake {
             consequence: match restricts {
-                true => Consequence::AllowsMoreOrNamesLaterMount,
-                false => Consequence::AllowsLess,
+                true => Consequence::UnknownMountIsUnrestricted,
+                false => Consequence::PermissionIsVoid,
             },
             message: format!("{location}: {text:?} matches no mount; {remedy}"),
         });
@@ -201,8 +205,8 @@ impl<'a> Inspected<'a> {
         });
         bare.map(|ResourceItem { location, .. }| Mistake {
             consequence: match self.resources_restrict() {
-                true => Consequence::AllowsMore,
-                false => Consequence::AllowsLess,
+                true => Consequence::RestrictionIsVoid,
+                false => Consequence::PermissionIsVoid,
             },
             message: format!(
                 "{location}: matches no file, but the actions apply only to files; add /* after \
@@ -250,7 +254,7 @@ impl<'a> Inspected<'a> {
             };
             let message =
                 format!("{location}: {text:?} is denied for no request, because {remedy}");
-            Mistake { consequence: Consequence::AllowsMore, message }
+            Mistake { consequence: Consequence::RestrictionIsVoid, message }
         });
         mistakes.collect()
     }

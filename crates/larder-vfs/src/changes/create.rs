@@ -161,9 +161,10 @@ impl Vfs {
             flags if flags.contains(OFlags::TRUNC) => IfExists::Replace,
             _ => IfExists::Open,
         };
-        if !(if_exists == IfExists::Fail && is_lock_file(name, flags))
-            || !Box::pin(self.saves_lock_file(name)).await?
-        {
+        let is_saved_now = if_exists == IfExists::Fail
+            && is_lock_file(name, flags)
+            && Box::pin(self.saves_lock_file(name)).await?;
+        if !is_saved_now {
             return self.create_draft(name, mode, if_exists).await;
         }
         let begun = self.context.requests.repeated(current_request());
