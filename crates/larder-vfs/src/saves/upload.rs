@@ -74,6 +74,7 @@ impl SavePipeline {
             let reason = "the user who wrote it no longer has permission to write there";
             if trigger == SaveTrigger::Background
                 && (draft.is_queued() || !draft.has_only_metadata_changes())
+                && draft.give_up_followers().await.is_ok()
                 && draft.keep_aside(reason)
             {
                 self.names.drafts_of(&path)?.remove(draft);
@@ -163,7 +164,10 @@ impl SavePipeline {
         draft.mark_complete(trigger).await;
         match self.context.clock().timeout(STORE_WAIT_MAX, self.coordinator.is_hidden(&path)).await
         {
-            Some(Ok(true)) => Err(draft.give_way("a file and a directory would have one name")),
+            Some(Ok(true)) => {
+                draft.give_up_followers().await?;
+                Err(draft.give_way("a file and a directory would have one name"))
+            }
             _ => Ok(()),
         }
     }
