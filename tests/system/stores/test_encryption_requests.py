@@ -24,7 +24,7 @@ def outcomes(larder, **wish):
 def test_a_directory_refuses_what_it_cannot_keep(minio, larder_on, tmp_path):
     (top := tmp_path / "files").mkdir()
     (larder := larder_on(minio, {}, config=mount(f"file://{top}", writable=True))).start()
-    for wish in {"ServerSideEncryption": "AES256"}, {"ServerSideEncryption": "aws:kms"}, {"Tagging": "team=red"}:
+    for wish in {"ServerSideEncryption": "AES256"}, {"ServerSideEncryption": "aws:kms"}, {"Tagging": "team=red"}, {"StorageClass": "GLACIER"}:
         assert outcomes(larder, **wish) == {"NotImplemented"}, wish
     assert not (top / "new").exists()
 

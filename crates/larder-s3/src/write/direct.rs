@@ -98,6 +98,7 @@ fn honours(record: &MountRecord, name: &str, value: &[u8]) -> bool {
         // Google and Azure encrypt every object with a key of their own.
         "x-amz-server-side-encryption" => value == b"AES256" && record.kind == StoreKind::Objects,
         "x-amz-server-side-encryption-bucket-key-enabled" => value == b"false",
+        "x-amz-storage-class" => matches!(value, b"" | b"STANDARD"),
         "x-amz-tagging" => value.is_empty(),
         _ => !S3_ONLY_PREFIXES.iter().any(|start| name.starts_with(start)),
     }
