@@ -9,6 +9,7 @@ use larder_protocol::member::{Member, WorkerId};
 
 use crate::{
     members::{Membership, PeerState, RING_GRACE_PERIOD},
+    nodes::Cluster,
     protocol::Refusal,
     roster::{Roster, RosterRecord},
     wire::NodeInfo,
@@ -28,6 +29,13 @@ const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct RefusedAddress {
     pub(crate) refusal: Refusal,
     at: Duration,
+}
+
+impl Cluster {
+    /// Keeps these nodes from being forgotten unasked, because they may have queued changes.
+    pub fn set_queue_holders(&self, nodes: impl Iterator<Item = WorkerId>) {
+        self.members_mut().queue_holders = nodes.collect();
+    }
 }
 
 impl Membership {
@@ -136,7 +144,7 @@ impl Membership {
         for id in self.roster.replaced_by(by) {
             let (contact, _) = self.last_contact(id);
             if contact.is_none_or(|contact| now.saturating_sub(contact) > LIVENESS_AGE_MAX) {
-                self.forget(id);
+                self.forget_unless_queuing(id);
             }
         }
     }
@@ -153,7 +161,14 @@ impl Membership {
             return;
         }
         let gone: Vec<_> = self.peers.values().filter(is_gone).map(|it| it.member.id).collect();
-        gone.into_iter().for_each(|id| self.forget(id));
+        gone.into_iter().for_each(|id| self.forget_unless_queuing(id));
+    }
+
+    /// Barriers stop waiting for a forgotten node, so only an operator may give its changes up.
+    fn forget_unless_queuing(&mut self, id: WorkerId) {
+        if !self.queue_holders.contains(&id) {
+            self.forget(id);
+        }
     }
 
     /// Records in the roster when unreachable nodes were last seen, and prunes outdated state.

@@ -14,7 +14,7 @@
 //! confirm a change, and which nodes are still probed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
@@ -59,6 +59,8 @@ pub(crate) struct Membership {
     pub(crate) reported: BTreeMap<WorkerId, Duration>,
     /// The addresses at which a process has answered that is not accepted as a peer.
     pub(crate) refused: BTreeMap<String, RefusedAddress>,
+    /// The nodes that may have queued changes. They are not forgotten for being away.
+    pub(crate) queue_holders: BTreeSet<WorkerId>,
     /// Why this node may have peers although its roster lists none, for example because the roster
     /// file was unreadable. `None` if there is no such doubt.
     pub(crate) isolation: Option<String>,
@@ -131,6 +133,7 @@ impl Membership {
             roster: Roster::default(),
             reported: BTreeMap::new(),
             refused: BTreeMap::new(),
+            queue_holders: BTreeSet::new(),
             isolation: None,
             disconnection: None,
             hints: Vec::new(),

@@ -190,3 +190,16 @@ fn cache_only_node_owns_nothing_and_is_forgotten_once_it_is_gone() {
     world.advance(CONVERGENCE_S);
     assert!(world.reported_members(0).0.contains(&cache.to_string()));
 }
+
+#[test]
+fn cache_only_node_with_queued_changes_is_not_forgotten() {
+    let mut world = World::new(1, 3);
+    world.nodes[2].members.me.weight = 0;
+    world.advance(CONVERGENCE_S);
+    let cache = world.id(2);
+    world.nodes.iter_mut().for_each(|node| _ = node.members.queue_holders.insert(cache));
+    world.builds_rings = false;
+    world.nodes[2].is_running = false;
+    world.advance(RING_GRACE_PERIOD.as_secs() + GOSSIP_S + 1);
+    assert_eq!(world.reported_members(0).1, BTreeSet::from([cache.to_string()]));
+}

@@ -58,7 +58,8 @@ pub(super) enum Awaited {
 /// The directories that one node has announced.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NodeDirectories {
-    pub(super) node: u64,
+    /// The id of that node.
+    pub node: u64,
     pub(super) directories: Vec<String>,
 }
 

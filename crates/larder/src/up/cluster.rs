@@ -12,6 +12,7 @@ use larder_cluster::{
     Cluster, ClusterKey, ClusterSettings, LocalServices, MountPeers, NodeInfo, PeerFrontEnd,
 };
 use larder_core::{Clock, Error, Random, Result, StoreKind};
+use larder_locks::QueueExchange;
 use larder_protocol::member::{Member, WorkerId};
 use tokio::task::JoinSet;
 
@@ -32,6 +33,8 @@ const MEMBERS: &str = "members";
 const LAST_CONTACT: &str = "last-contact";
 /// The file with the generated cluster key, beside the user's default state directory.
 const USER_KEY: &str = "larder.cluster-key";
+/// The least time between two passes over the announced directories of all nodes.
+const QUEUE_HOLDERS_PAUSE: Duration = Duration::from_secs(1);
 /// A shorter expiry would not outlast a few heartbeats.
 const EXPIRY_MIN: Duration = Duration::from_secs(5);
 /// How long the check before a restart waits for a seed node.
@@ -235,6 +238,9 @@ impl PendingJoin {
         };
         let mut running = JoinSet::new();
         running.spawn(front_end.run(Arc::clone(&nodes), services));
+        if let Some(exchange) = components.locks.queue_exchange() {
+            running.spawn(keep_queue_holders(exchange, Arc::clone(&nodes), clock.clone()));
+        }
         if let Some(after) = about.expire_after_s.map(Duration::from_secs) {
             let keys = Arc::clone(key_store);
             running.spawn(Arc::clone(&nodes).expire_members(after, last_contact_file, keys));
@@ -268,5 +274,15 @@ impl PendingJoin {
         running.spawn(Arc::clone(mounts).follow_twin(nodes.watch_twin()));
         running.spawn(Arc::clone(mounts).follow_peers());
         (running, Some(secret))
+    }
+}
+
+/// Tells the cluster which nodes have announced queued changes, whenever that changes.
+async fn keep_queue_holders(exchange: Arc<QueueExchange>, nodes: Arc<Cluster>, clock: Clock) {
+    let mut changes = exchange.watch_peer_directories();
+    changes.mark_changed();
+    while changes.changed().await.is_ok() {
+        nodes.set_queue_holders(exchange.peer_directories().iter().map(|it| WorkerId(it.node)));
+        clock.sleep(QUEUE_HOLDERS_PAUSE).await;
     }
 }
