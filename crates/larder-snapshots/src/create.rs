@@ -300,9 +300,7 @@ impl SnapshotBuilder<'_> {
                 info.files += 1;
                 info.bytes += it.status.length;
                 info.unprotected_files += u64::from(!is_safe);
-                if let Some((history, at)) = info.history.as_mut().zip(info.at) {
-                    history.record_if_recent_upload(it, at);
-                }
+                self.report_if_too_new(info, it).await;
             }
             let Some(first) = entries.first() else { continue };
             let (member, bytes) = pack(&entries, index.end());
@@ -406,6 +404,16 @@ impl SnapshotBuilder<'_> {
             self.report_changed(info, what, &key).await;
         }
         Ok(())
+    }
+
+    /// Reports a file that may have appeared only after the past time of the snapshot.
+    async fn report_if_too_new(&self, info: &mut SnapshotInfo, file: &ManifestEntry) {
+        if let Some((history, at)) = info.history.as_mut().zip(info.at)
+            && !self.snapshot_store.mounted.dates_uploads_by_completion()
+            && let Some(finding) = history.record_if_recent_upload(file, at)
+        {
+            self.observer.on_finding(finding).await;
+        }
     }
 
     async fn report_changed(&self, info: &mut SnapshotInfo, what: &str, key: &Key) {

@@ -6,7 +6,8 @@
 //! removing a rule afterwards brings no version back.
 //!
 //! Amazon dates a multipart upload by its start, and does not report when it was completed. Such a
-//! version may therefore have appeared after the snapshot's time.
+//! version may therefore have appeared after the snapshot's time. The order of versions does not
+//! tell either, because it follows the start too. So each candidate is a finding of the creation.
 
 use std::time::Duration;
 
@@ -14,7 +15,10 @@ use larder_core::UnixMillis;
 use larder_ufs::mount::MountedStore;
 use serde::{Deserialize, Serialize};
 
-use crate::{manifest::ManifestEntry, request::SnapshotInfo};
+use crate::{
+    manifest::ManifestEntry,
+    request::{Finding, SnapshotInfo},
+};
 
 /// A multipart upload is assumed to have been completed within this time.
 const UPLOAD_DURATION_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -56,16 +60,24 @@ impl History {
         Self { retention, ..Self::default() }
     }
 
-    /// Records a file if its upload may still have been in progress at `at`.
-    pub(crate) fn record_if_recent_upload(&mut self, file: &ManifestEntry, at: UnixMillis) {
+    /// Records a file and returns a finding, if its upload may have been in progress at `at`.
+    pub(crate) fn record_if_recent_upload(
+        &mut self,
+        file: &ManifestEntry,
+        at: UnixMillis,
+    ) -> Option<Finding> {
         // The ETag of a multipart upload ends with a hyphen and the number of parts.
         let is_multipart = file.status.version.to_etag().contains('-');
-        if is_multipart && at.since(file.status.modified) < UPLOAD_DURATION_MAX {
-            self.recent_upload_files += 1;
-            if self.recent_uploads.len() < NAMED_MAX {
-                self.recent_uploads.push(file.key.to_string());
-            }
+        if !is_multipart || at.since(file.status.modified) >= UPLOAD_DURATION_MAX {
+            return None;
         }
+        self.recent_upload_files += 1;
+        if self.recent_uploads.len() < NAMED_MAX {
+            self.recent_uploads.push(file.key.to_string());
+        }
+        let why = "perhaps after the snapshot's time: the store dates a multipart upload by its \
+                   start; to leave it out, choose a time before its date";
+        Some(Finding::new("came", file.key.name(), why.to_owned()))
     }
 }
 

@@ -2,6 +2,7 @@
 """Snapshots of a past time, where the bucket's versions may not tell the whole story."""
 
 import datetime
+import re
 import tarfile
 import time
 
@@ -49,11 +50,33 @@ def test_only_a_rule_that_can_erase_its_versions_puts_a_snapshot_in_doubt(store)
     assert GAP in verified.stderr and not verified.stdout
 
 
-def test_recent_multipart_uploads_are_named(store):
-    upload_in_one_part(store.server.s3, store.bucket, "set/checkpoint", b"x")
+def test_a_multipart_upload_that_may_have_ended_later_is_a_finding(store):
+    def as_amazon(request):
+        status, headers, body = request.forward()
+        if "versions" in request.query:
+            body = re.sub(rb"(<Key>set(?:/|%2F)ancient</Key>.*?<LastModified>)\d{4}", rb"\g<1>2020", body)
+        return status, headers | {"server": "AmazonS3"}, body
+
+    for key in "set/ancient", "set/checkpoint":
+        upload_in_one_part(store.server.s3, store.bucket, key, b"x")
+    with Relay(store.server) as relay:
+        relay.intercept = as_amazon
+        node = store.start(endpoint=relay.url)
+        said = lines(node, "snapshot", "create", "lake@v", "--at", now(), exit_code=1)
+        assert [(it["what"], it["path"]) for it in said if "what" in it] == [("came", "set/checkpoint")]
+        assert lines(node, "snapshot", "show", "lake@v")[0]["history"]["recent_uploads"] == ["set/checkpoint"]
+
+
+def test_minio_tells_when_a_multipart_upload_ended(store):
+    s3, upload = store.server.s3, {"Bucket": store.bucket, "Key": "set/late"}
+    upload_in_one_part(s3, store.bucket, "set/early", b"x")
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    etag = s3.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]
+    then = now()
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
     node = store.start()
-    assert "multipart upload" in node.cli("snapshot", "create", "lake@v", "--at", now()).stderr
-    assert lines(node, "snapshot", "show", "lake@v")[0]["history"]["recent_uploads"] == ["set/checkpoint"]
+    assert "multipart upload" not in node.cli("snapshot", "create", "lake@v", "--at", then).stderr
+    assert [node.cli("stat", f"/lake@v/set/{it}", check=False).returncode == 0 for it in ("early", "late")] == [True, False]
 
 
 @pytest.mark.parametrize("command", ["snapshot restore lake@v --yes", "sync /lake@v/set /lake/set"])

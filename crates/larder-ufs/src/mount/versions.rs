@@ -29,6 +29,12 @@ impl MountedStore {
         share.with_retries(&Priority::new(Urgency::Bulk), Access::Read(prefix), ask).await
     }
 
+    /// Returns whether the store is known to date a multipart object by its completion. Amazon
+    /// dates it by the start of its upload.
+    pub fn dates_uploads_by_completion(&self) -> bool {
+        self.s3().is_ok_and(|(s3, _)| s3.dates_uploads_by_completion())
+    }
+
     /// Lists the versions below `prefix` that were current at `at`. Their keys have version ids.
     pub fn versions_at<'a>(
         &'a self,

@@ -10,7 +10,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     S3Store,
-    client::S3Call,
+    client::{S3Call, ServerKind},
     list::{self, ListContext, PAGE_MAX, invalid_listing},
     xml,
 };
@@ -49,6 +49,11 @@ impl S3Store {
         }
         let prefix = format!("{}{prefix}", self.client.endpoint.prefix());
         Ok(rules.all("Rule").any(|rule| erases_versions(rule, &prefix)))
+    }
+
+    /// Returns whether the store is known to date a multipart object by its completion.
+    pub(crate) fn dates_uploads_by_completion(&self) -> bool {
+        self.client.server() == ServerKind::Minio
     }
 
     /// Returns the next versions that were current at `at`. Their keys name the version ids.
