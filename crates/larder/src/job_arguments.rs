@@ -105,7 +105,8 @@ pub(crate) struct JobArgs {
     /// user metadata and timestamps.
     #[arg(long, value_name = "WHAT", value_delimiter = ',', help_heading = COPY)]
     metadata: Vec<Metadata>,
-    /// Copy a file even if the destination cannot keep its encryption or object lock.
+    /// Copy a file even if the destination cannot keep its encryption or object lock. Move it, or
+    /// back it up, even if it loses any other attribute.
     #[arg(long, help_heading = COPY)]
     pub(crate) drop_protection: bool,
     /// Preserve symbolic links. Otherwise those in a local directory are followed, and a link that

@@ -4,6 +4,7 @@
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import stat
 import subprocess
@@ -146,9 +147,13 @@ def test_each_cell_of_the_table(sites, kind, column, operation):
     for name, (attribute, sample) in files.items():
         if mount != "foreign" and store.read(mount, f"{to}/{name}", sample) == before[name]:
             outcome = "kept"
+        elif re.search(f"cannot keep the file's [^;]*{attribute}", site.said) and site.exists(f"/own/{top}/from/{name}") and (
+            operation == "mv -r" or not site.exists(f"/{mount}/{to}/{name}")
+        ):
+            # A job looks up an object's ACL only after the copy, before it removes the source.
+            outcome = "refused"
         elif not site.exists(f"/{mount}/{to}/{name}"):
-            is_refused = f"cannot keep the file's {attribute}" in site.said and site.exists(f"/own/{top}/from/{name}")
-            outcome = "refused" if is_refused else "lost"
+            outcome = "lost"
         elif any("not kept" in line and attribute in line for line in site.said.splitlines()):
             outcome = "reported"
         elif mount == "foreign":
@@ -158,7 +163,9 @@ def test_each_cell_of_the_table(sites, kind, column, operation):
         else:
             outcome = "dropped silently"
         outcomes[name, attribute] = outcome
-    assert outcomes == {(name, it): TABLE[it, kind.source][column] for name, it in outcomes}, site.said
+    of_moves = {"reported": "refused"} if operation.startswith("mv") else {}
+    cells = {(name, it): TABLE[it, kind.source][column] for name, it in outcomes}
+    assert outcomes == {file: of_moves.get(cell, cell) for file, cell in cells.items()}, site.said
 
 
 def test_the_table_has_no_row_without_a_sample(minio, tmp_path):
@@ -196,6 +203,25 @@ def test_protection_is_dropped_only_on_request_or_by_a_download(sites, tmp_path)
     assert not (tmp_path / "moved").exists()
     assert "encryption" in site.cli("mv", "--drop-protection", f"/own/{top}/a", f"/foreign/{top}/a", code=0)
     assert not site.exists(f"/own/{top}/a") and site.exists(f"/foreign/{top}/a")
+
+
+@pytest.mark.parametrize(("flags", "name"), [([], "/a"), (["-r"], "")])
+def test_a_move_drops_tags_only_on_request(sites, flags, name):
+    site, top = sites(stores.Bucket)
+    site.store.put(f"{top}/a", site.store.samples["tags"][0])
+    words = ["mv", *flags, f"/own/{top}{name}", f"/foreign/{top}{name}"]
+    assert "--drop-protection" in site.cli(*words)
+    assert site.exists(f"/own/{top}/a") and not site.exists(f"/foreign/{top}/a")
+    assert "tags" in site.cli(*words, "--drop-protection", code=0)
+    assert not site.exists(f"/own/{top}/a") and site.exists(f"/foreign/{top}/a")
+
+
+def test_a_private_directory_is_not_moved_into_a_bucket(sites):
+    site, top = sites(stores.Directory)
+    site.store.put(f"{top}/private/a", {})
+    (site.store.top / "own" / top / "private").chmod(0o700)
+    assert "cannot keep the file's permissions" in site.cli("mv", "-r", f"/own/{top}", f"/foreign/{top}")
+    assert site.exists(f"/own/{top}/private/a") and not site.exists(f"/foreign/{top}/private/a")
 
 
 def test_what_stands_in_for_an_encrypted_file_is_encrypted(sites):

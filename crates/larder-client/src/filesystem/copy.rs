@@ -64,17 +64,17 @@ impl Filesystem {
     pub async fn copy_file(
         self: &Arc<Self>,
         grant: &Grant,
-        (from, source): (Path, Option<FileStatus>),
-        to: Path,
+        mut request: CopyRequest,
     ) -> Result<Receipt> {
-        let mut request = CopyRequest { source, ..CopyRequest::new(from.clone(), to.clone()) };
+        let from = request.from.clone();
+        let to = request.to.clone();
         let is_local = from.mount == to.mount && self.kind(&to.mount) == StoreKind::Directory;
         if !is_local || from == to || from.key.as_str().ends_with('/') {
             return self.copy(grant, request).await;
         }
         // A file that the copy replaces would otherwise pass on its own owner.
         let own = self.look_up_attributes(grant, from.clone(), None, Lookups::default()).await?;
-        let carried = self.carry(&self.route(&from, &to)?, &to, own).await?;
+        let carried = self.carry(&self.route(&request)?, &to, own).await?;
         request.attributes = Some(carried.attributes.clone());
         let receipt = self.copy(grant, request).await?;
         Ok(Receipt { dropped: self.check_copy(grant, &to, carried).await?, ..receipt })
@@ -202,7 +202,7 @@ impl Filesystem {
             };
             match with_copy_source(from.to_string(), self.write(grant, write)).await {
                 Err(error) if backoff.wait(&error, self.clock()).await => {}
-                Err(error) => return Err(self.route(from, to)?.explain(&carried, error)),
+                Err(error) => return Err(self.route(request)?.explain(&carried, error)),
                 Ok(copy) => return Ok((copy, self.check_copy(grant, to, carried).await?)),
             }
         }
@@ -219,7 +219,7 @@ impl Filesystem {
         if let Some(attributes) = attributes.as_ref().filter(|_| from.mount != to.mount) {
             return Ok(Carried::whole(attributes.clone()));
         }
-        let route = self.route(from, to)?;
+        let route = self.route(request)?;
         let own = source.attributes.as_deref();
         let mut attributes = attributes.as_ref().or(own).cloned().unwrap_or_default();
         let lookups = Lookups { acl: true, ..Lookups::default() };
@@ -233,10 +233,11 @@ impl Filesystem {
         self.carry(&route, to, attributes).await
     }
 
-    fn route(&self, from: &Path, to: &Path) -> Result<Route> {
-        let from = self.store_profile(&from.mount)?;
-        let to = self.store_profile(&to.mount)?;
+    fn route(&self, request: &CopyRequest) -> Result<Route> {
+        let from = self.store_profile(&request.from.mount)?;
+        let to = self.store_profile(&request.to.mount)?;
         let mut route = Route::between(&from, &to);
+        route.removes_source = request.is_move;
         // The copy of a single file has no options, so it takes along whatever the two stores
         // share.
         route.with_storage_class = true;
@@ -249,7 +250,8 @@ impl Filesystem {
             Distance::SameBucket => Default::default(),
             _ => self.store_defaults(&to.mount, &source).await?,
         };
-        route.carry(source, &defaults, self.clock().now())
+        let carried = route.carry(source, &defaults, self.clock().now())?;
+        route.check_losses(&carried.dropped).map(|()| carried)
     }
 
     /// Looks at a new copy if its store may have ignored an attribute. Returns all that it lacks.

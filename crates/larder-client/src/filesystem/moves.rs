@@ -11,13 +11,15 @@ use std::{
 };
 
 use larder_core::{
-    Error, ErrorKind, FileStatus, Key, MountName, Path, RemovalCondition, Result, StoreKind,
-    Validator, identity, optional,
+    Attribute, Error, ErrorKind, FileStatus, Key, MountName, Path, RemovalCondition, Result,
+    StoreKind, Validator,
+    attribute::{Lookups, Route},
+    identity, optional,
 };
 use larder_protocol::wire::{
     message::{ListRequest, ListStart},
     move_lock::{MoveGuard, Rename},
-    write::{Receipt, Removal},
+    write::{CopyRequest, Receipt, Removal},
 };
 
 use super::Filesystem;
@@ -39,7 +41,8 @@ impl Filesystem {
     /// Moves a file by copying it and then removing the source, if it is unchanged.
     ///
     /// Fails with `Invalid` if both paths name the same file; `Stale` if the source was modified
-    /// during the copy, in which case it is kept. Otherwise as [`Filesystem::copy`].
+    /// during the copy, in which case it is kept; `Unsupported` if the copy would lack an
+    /// attribute. Otherwise as [`Filesystem::copy`].
     pub async fn move_to(self: &Arc<Self>, grant: &Grant, from: Path, to: Path) -> Result<Receipt> {
         if self.mounts.file_id(&from)? == self.mounts.file_id(&to)? {
             return Err(Error::invalid(format!("{from} and {to} are the same file")));
@@ -62,8 +65,10 @@ impl Filesystem {
             )),
             _ => error,
         };
-        let copy = self.copy_file(grant, (from.clone(), Some(source)), to.clone());
-        let receipt = copy.await.map_err(modified)?;
+        let request = CopyRequest::new(from.clone(), to.clone());
+        let request = CopyRequest { source: Some(source), is_move: true, ..request };
+        let receipt = self.copy_file(grant, request).await.map_err(modified)?;
+        self.check_nothing_lost(grant, &from, &to, &receipt).await?;
         if self.is_listed(grant, &to).await? == Some(false) {
             return Err(Error::unsupported(format!(
                 "the store accepted {to} but does not list it under that name, so {from} was not \
@@ -76,6 +81,27 @@ impl Filesystem {
             removed = self.reclaim_move(lock, &from, &to).await?.fence_removals(remove()).await;
         }
         removed.map_err(modified).map(|()| receipt)
+    }
+
+    /// Fails if the destination has accepted a copy, but ignored some of its attributes.
+    async fn check_nothing_lost(
+        &self,
+        grant: &Grant,
+        from: &Path,
+        to: &Path,
+        receipt: &Receipt,
+    ) -> Result<()> {
+        let mut lost = receipt.dropped.clone();
+        let has_tags = receipt.source.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
+        if has_tags && from.mount != to.mount {
+            let lookups = Lookups { tags: true, ..Lookups::default() };
+            let found = self.look_up_attributes(grant, to.clone(), None, lookups).await?;
+            lost.extend(found.tags.is_none().then_some(Attribute::Tags));
+        }
+        if lost.is_empty() {
+            return Ok(());
+        }
+        Err(Route::refusal(&lost).context("source was not removed"))
     }
 
     /// Replaces the `lapsed` claim of a move that has copied its file but not removed it.

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides what a copy does with each attribute of its source: the copy keeps the attribute, or
-//! drops it and reports the loss. A copy that would lose a protection is refused.
+//! drops it and reports the loss. A copy that would lose a protection is refused, and so is a move
+//! that would lose anything.
 //!
 //! [`Route::carry`] alone makes this decision, for every kind of copy.
 
@@ -59,6 +60,8 @@ pub struct Route {
     pub with_storage_class: bool,
     /// Whether protection that the destination may lack is left out, instead of being required.
     pub drops_protection: bool,
+    /// Whether the source is removed afterwards, so that what the copy lacks is gone for good.
+    pub removes_source: bool,
     /// Whether the source's store encrypts every object, so that nobody chose its own key.
     source_always_encrypts: bool,
     destination_always_encrypts: bool,
@@ -129,6 +132,7 @@ impl Route {
             with_tags: false,
             with_storage_class: false,
             drops_protection: false,
+            removes_source: false,
             source_always_encrypts: from.always_encrypts(),
             destination_always_encrypts: to.always_encrypts(),
         }
@@ -211,6 +215,23 @@ impl Route {
             Attribute::list(lost)
         ))
         .permanent()
+    }
+
+    /// Fails with `Unsupported` if the attributes `lost` would disappear with the source.
+    pub fn check_losses(&self, lost: &[Attribute]) -> Result<()> {
+        if lost.is_empty() || !self.removes_source || self.drops_protection {
+            return Ok(());
+        }
+        let on_request = Self { with_tags: true, with_storage_class: true, ..*self };
+        if lost.iter().all(|kind| on_request.keeps(*kind) && !self.keeps(*kind)) {
+            return Err(Error::unsupported(format!(
+                "the move would lose the file's {}; add --metadata tags,storage-class, or \
+                 --drop-protection",
+                Attribute::list(lost)
+            ))
+            .permanent());
+        }
+        Err(Self::refusal(lost))
     }
 
     /// Adds the likely cause to the `error` with which another store refused a protected copy.
@@ -371,6 +392,16 @@ mod tests {
                 Route::between(from, to).carry(with(source), &defaults, UnixMillis(0)).ok();
             assert_eq!(carried.map(|it| it.attributes), written.map(with), "{to:?} {source:?}");
         }
+    }
+
+    #[test]
+    fn a_move_loses_nothing_unasked() {
+        let copy = Route::between(&s3(None, "a"), &StoreProfile::local());
+        let moved = Route { removes_source: true, ..copy };
+        let lost = [Attribute::Tags];
+        assert!(copy.check_losses(&lost).is_ok() && moved.check_losses(&[]).is_ok());
+        assert!(moved.check_losses(&lost).is_err());
+        assert!(Route { drops_protection: true, ..moved }.check_losses(&lost).is_ok());
     }
 
     #[test]

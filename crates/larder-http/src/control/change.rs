@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_LENGTH;
 use larder_client::{
     Grant,
-    write::{Receipt, WriteRequest},
+    write::{CopyRequest, Receipt, WriteRequest},
 };
 use larder_control::{CopyBody, CopyResponse, PathBody};
 use larder_core::{Attributes, Error, FileStatus, Path, TransferProgress};
@@ -101,7 +101,7 @@ async fn copy(
     let from: Path = body.from.parse()?;
     let to: Path = body.to.parse()?;
     let grant = Grant::deferred(call.caller);
-    let transfer = call.context.filesystem.copy_file(&grant, (from, None), to.clone());
+    let transfer = call.context.filesystem.copy_file(&grant, CopyRequest::new(from, to.clone()));
     let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;
     Ok(Json((copy, dropped).into()))
 }

@@ -60,6 +60,7 @@ impl Carrier {
         let mut route = Route::between(&task.from.store_profile()?, &to.store_profile()?);
         route.with_tags = options.with_tags;
         route.with_storage_class = options.with_storage_class;
+        route.removes_source = task.source_use == SourceUse::Remove;
         // A download is a read, like one on the mount, and `verify` writes nothing.
         route.drops_protection = options.drops_protection
             || task.source_use == SourceUse::Read
@@ -71,7 +72,7 @@ impl Carrier {
     /// the store while a read of the file holds what may be its last request slot.
     pub(crate) async fn look_up(&self, from: &Entry) -> Result<Attributes> {
         // An object's ACL that cannot be kept costs a request only to be reported. A copy to
-        // another store saves that, and a move reports it when it removes the source.
+        // another store saves that, and a move looks before it removes the source.
         self.look_up_with(from, self.route.distance != Distance::OtherStore && !self.moves()).await
     }
 
@@ -116,6 +117,7 @@ impl Carrier {
         carried
             .dropped
             .retain(|kind| !is_marker && (*kind != Attribute::ModificationTime || has_own_time));
+        route.check_losses(&carried.dropped)?;
         Ok(carried)
     }
 

@@ -121,6 +121,7 @@ impl Copier {
         };
         // The original is about to go, so even a local backup is no mere download.
         backup.carrier.route.drops_protection = backup.task.options.drops_protection;
+        backup.carrier.route.removes_source = true;
         Ok(Some(backup))
     }
 

@@ -42,7 +42,10 @@ impl Copier {
         }
         let ends = key.match_indices('/').map(|(slash, _)| slash + 1);
         for directory in std::iter::once(0).chain(ends).map(|end| &key[..end]) {
-            let prepare = async { self.prepare(file, directory).await.map(|it| lost.extend(it)) };
+            let prepare = async {
+                let dropped = self.prepare(file, directory).await?;
+                self.carrier.route.check_losses(&dropped).map(|()| lost.extend(dropped))
+            };
             self.prepared.get_or_insert_async(directory, prepare).await?;
         }
         Ok(lost)

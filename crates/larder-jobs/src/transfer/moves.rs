@@ -88,7 +88,7 @@ impl Copier {
 
     /// Returns the attributes that go with the source because the destination cannot hold them.
     ///
-    /// Fails if the copy lacks protection, or anything that the source has gained since.
+    /// Fails if there are any without `--drop-protection`, or if the source has gained one since.
     async fn lost_attributes(&self, from: &Entry, copy: &Entry) -> Result<Vec<Attribute>> {
         if from.is_marker() {
             return Ok(Vec::new());
@@ -112,7 +112,8 @@ impl Copier {
         if missing.contains(&Attribute::Encryption) {
             return Err(Route::refusal(&[Attribute::Encryption]));
         }
-        Ok([dropped, missing].concat())
+        let lost = [dropped, missing].concat();
+        self.carrier.route.check_losses(&lost).map(|()| lost)
     }
 
     /// Returns whether a source file has a valid copy. Returns `false` if the file appeared after

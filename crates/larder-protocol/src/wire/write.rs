@@ -124,12 +124,22 @@ pub struct CopyRequest {
     /// Whether a job copies it, at a lower priority than reads. A job has just fetched `source`,
     /// and `attributes` are complete.
     pub is_bulk: bool,
+    /// Whether the source is removed next, so that a copy without all its attributes is refused.
+    pub is_move: bool,
 }
 
 impl CopyRequest {
     /// Creates an unconditional request to copy the current version with its attributes.
     pub fn new(from: Path, to: Path) -> Self {
-        Self { from, to, attributes: None, only_if: None, source: None, is_bulk: false }
+        Self {
+            from,
+            to,
+            attributes: None,
+            only_if: None,
+            source: None,
+            is_bulk: false,
+            is_move: false,
+        }
     }
 }
 
