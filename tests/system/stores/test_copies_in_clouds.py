@@ -46,6 +46,19 @@ def test_an_edit_warns_of_the_annotations_that_it_drops(minio, larder_on, tmp_pa
         larder.wait_for_log("annotations")
 
 
+def test_a_google_acl_is_kept_in_its_bucket_and_reported_elsewhere(tmp_path):
+    acl = [{"entity": "user-auditor@example.com", "role": "READER"}]
+    with mounted(tmp_path, google := Google(), "gs://bucket", {}, fuse=True, anonymous=True) as larder:
+        google.store("a", b"x", acl=acl)
+        larder.cli("mv", "/lake/a", "/lake/b")
+        with open(larder.fuse / "lake/b", "ab") as file:
+            file.write(b"y")
+        assert (google.objects["b"][0], google.objects["b"][1]["acl"]) == (b"xy", acl)
+        assert "ACL" in larder.cli("cp", "/lake/b", f"file://{tmp_path}/out/copy").stderr
+        refused = larder.cli("mv", "/lake/b", f"file://{tmp_path}/out/moved", check=False)
+        assert refused.returncode != 0 and "ACL" in refused.stderr and "b" in google.objects
+
+
 def test_a_standard_object_stays_so_in_a_cold_bucket(tmp_path):
     with mounted(tmp_path, google := Google(), "gs://bucket", {}, anonymous=True) as larder:
         google.store("a", b"x")

@@ -156,9 +156,7 @@ impl Route {
                 is_same_family && (is_near || !self.drops_protection)
             }
             // Grants name the accounts of one store, and could make a private backup public.
-            Attribute::Acl if matches!(self.from, S3 | Azure) => {
-                self.distance == Distance::SameBucket
-            }
+            Attribute::Acl if self.from != Directory => self.distance == Distance::SameBucket,
             Attribute::Acl | Attribute::Owner | Attribute::ExtendedAttributes => {
                 self.to == Directory
             }

@@ -71,9 +71,11 @@ impl Carrier {
     /// Fetches the attributes of a source file that a stat or a read omits. This must not wait for
     /// the store while a read of the file holds what may be its last request slot.
     pub(crate) async fn look_up(&self, from: &Entry) -> Result<Attributes> {
-        // An object's ACL that cannot be kept costs a request only to be reported. A copy to
-        // another store saves that, and a move looks before it removes the source.
-        self.look_up_with(from, self.route.distance != Distance::OtherStore && !self.moves()).await
+        // An ACL that cannot be kept costs a request only to be reported. A copy from S3 to another
+        // store saves that, and a move looks before it removes the source.
+        let leaves_s3 =
+            self.route.from == StoreFamily::S3 && self.route.distance == Distance::OtherStore;
+        self.look_up_with(from, !leaves_s3 && !self.moves()).await
     }
 
     async fn look_up_with(&self, from: &Entry, reports_acl: bool) -> Result<Attributes> {

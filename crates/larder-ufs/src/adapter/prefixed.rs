@@ -71,6 +71,16 @@ pub(crate) trait Adapter: Send + Sync {
         Ok(None)
     }
 
+    /// Returns the name in [`Attributes::passed_on`] of the ACL, if a stat omits it.
+    fn acl_field(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns the value of [`Self::acl_field`], unless the file has no ACL of its own.
+    async fn acl(&self, _name: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     /// Creates or deletes a snapshot of the mount, and returns whether it succeeded.
     async fn snapshot(&self, _name: &str, _should_exist: bool) -> bool {
         false
@@ -177,6 +187,14 @@ impl PrefixedStore {
 
     pub(crate) async fn tags(&self, key: &Key) -> Result<Option<String>> {
         self.adapter.tags(&self.full_name(key, ErrorKind::NotFound)?).await
+    }
+
+    pub(crate) fn acl_field(&self) -> Option<&'static str> {
+        self.adapter.acl_field()
+    }
+
+    pub(crate) async fn acl(&self, key: &Key) -> Result<Option<String>> {
+        self.adapter.acl(&self.full_name(key, ErrorKind::NotFound)?).await
     }
 
     /// Returns the full name for `key`, or an error of `kind` if the key is not valid in this

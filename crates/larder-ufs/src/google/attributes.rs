@@ -37,5 +37,9 @@ pub(super) fn resource(name: &str, attributes: &Attributes) -> Value {
     if let Some(class) = attributes.field(field::GOOGLE_CLASS) {
         resource["storageClass"] = class.into();
     }
+    let acl = attributes.field(field::GOOGLE_ACL);
+    if let Some(acl) = acl.and_then(|it| serde_json::from_str::<Value>(it).ok()) {
+        resource["acl"] = acl;
+    }
     resource
 }

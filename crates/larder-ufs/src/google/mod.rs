@@ -3,8 +3,9 @@
 //!
 //! `store` sends the requests with what `credentials` finds, and `error` decides which errors are
 //! retryable. `write` creates objects. `composite` uploads a large file as `temporary` objects, in
-//! the buckets that `probe` finds suitable. `folders` renames directories.
+//! the buckets that `probe` finds suitable. `folders` renames directories. `acl` reads ACLs.
 
+mod acl;
 mod attributes;
 mod composite;
 mod credentials;

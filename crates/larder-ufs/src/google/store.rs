@@ -238,6 +238,10 @@ impl Google {
         }
         if let Some(Value::Object(fields)) = &mut wanted {
             fields.insert("storageClass".to_owned(), class.into());
+            let acl = self.acl_entries(from).await?;
+            if !acl.is_empty() {
+                fields.entry("acl").or_insert(serde_json::json!(acl));
+            }
         }
         Ok((wanted, generation.map(str::to_owned)))
     }
@@ -417,6 +421,14 @@ impl Adapter for Google {
         self.send(rest::request_head(Method::DELETE, &url)?, OutgoingBody::empty(), name)
             .await
             .map(drop)
+    }
+
+    fn acl_field(&self) -> Option<&'static str> {
+        Some(field::GOOGLE_ACL)
+    }
+
+    async fn acl(&self, name: &str) -> Result<Option<String>> {
+        self.chosen_acl(name).await
     }
 
     async fn renames_directories(&self) -> Result<bool> {

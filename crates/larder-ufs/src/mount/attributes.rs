@@ -28,10 +28,19 @@ impl MountedStore {
         {
             let lookup = Box::pin(s3.look_up(key, known, lookups));
             share.with_permit(priority, Access::Read(key.name()), lookup).await
-        } else if let Some((remote, meter)) = self.remote.as_ref().filter(|_| lookups.tags) {
-            let look_up = || meter.count("stat", remote.tags(key));
-            let tags = share.with_retries(priority, Access::Read(key.name()), look_up).await?;
-            Ok(Attributes { tags, ..Attributes::default() })
+        } else if let Some((remote, meter)) = &self.remote {
+            let mut found = Attributes::default();
+            if lookups.tags {
+                let look_up = || meter.count("stat", remote.tags(key));
+                found.tags =
+                    share.with_retries(priority, Access::Read(key.name()), look_up).await?;
+            }
+            if let Some(field) = remote.acl_field().filter(|_| lookups.acl) {
+                let look_up = || meter.count("stat", remote.acl(key));
+                let acl = share.with_retries(priority, Access::Read(key.name()), look_up).await?;
+                found.passed_on.extend(acl.map(|acl| (field.to_owned(), acl)));
+            }
+            Ok(found)
         } else {
             Ok(Attributes::default())
         }
