@@ -85,6 +85,47 @@ def test_an_unknown_umask_stops_writes_only(make_larder, tmp_path, text, said):
     assert modes == {"/lake": "777"}
 
 
+def test_an_acl_is_kept_in_its_mount_and_reported_elsewhere(make_larder, tmp_path):
+    acl = "user::rw-,user:auditor:r--,group::---,mask::r--,other::---"
+    plain, acls = namenode({"/lake": "755", "/lake/pay": "640"}), {"/lake/pay": acl}
+
+    def answer(request):
+        url = urllib.parse.urlsplit(request.path)
+        path, query = url.path.removeprefix("/webhdfs/v1"), dict(urllib.parse.parse_qsl(url.query))
+        match query["op"]:
+            case "GETACLSTATUS":
+                return 200, {}, {"AclStatus": {"entries": acls[path].split(",")[1:-2]}}
+            case "SETACL":
+                acls[path] = query["aclspec"]
+                return 200, {}, b""
+            case "RENAME":
+                acls[query["destination"]] = acls.pop(path, None)
+        status, headers, body = plain(request)
+        if "FileStatus" in list(body):
+            body["FileStatus"]["aclBit"] = bool(acls.get(path))
+        return status, headers, body
+
+    with serving(answer) as url:
+        (larder := make_larder({"lake": f"webhdfs://{url[7:]}/lake"}, writable=["lake"])).start()
+        larder.s3.put_object(Bucket="lake", Key="pay")
+        larder.cli("cp", "/lake/pay", "/lake/copy")
+        assert acls == {"/lake/pay": acl, "/lake/copy": acl}
+        assert "ACL" in larder.cli("cp", "/lake/pay", f"file://{tmp_path}/out/pay").stderr
+
+
+@FULL
+def test_both_protocols_keep_an_acl(make_larder, tmp_path):
+    with hdfs(tmp_path) as (environment, web, order):
+        config = mount("hdfs://both/lake", "rpc", writable=True)
+        config += mount("webhdfs://both/web", "web", writable=True, endpoint=",".join(web))
+        (larder := make_larder({}, config=config, environment=environment)).start()
+        for name, top in ("rpc", "lake"), ("web", "web"):
+            larder.s3.put_object(Bucket=name, Key="pay", Body=b"old")
+            order(f"acl /{top}/pay user:auditor:r--")
+            larder.s3.put_object(Bucket=name, Key="pay", Body=b"new")
+            assert "ACL" in larder.cli("cp", f"/{name}/pay", f"file://{tmp_path}/out/{name}").stderr
+
+
 def test_the_mount_refuses_what_it_cannot_keep(make_larder, tmp_path):
     with serving(namenode({"/lake": "755"})) as url:
         (larder := make_larder({"lake": f"webhdfs://{url[7:]}/lake"}, writable=["lake"], fuse=tmp_path / "mnt")).start()

@@ -19,7 +19,7 @@ pub enum StoreFamily {
     Azure,
     /// A local directory.
     Directory,
-    /// A store in which Larder sets only the mode, if anything: HDFS and the read-only stores.
+    /// A store in which Larder sets at most the mode and the ACL: HDFS and the read-only stores.
     Plain,
 }
 

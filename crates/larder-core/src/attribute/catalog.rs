@@ -42,6 +42,8 @@ pub mod field {
     pub const GOOGLE_CLASS: &str = "x-goog-storage-class";
     /// The ACL of a Google object, as the JSON API takes it.
     pub const GOOGLE_ACL: &str = "google-acl";
+    /// The ACL of a file in HDFS, as `hdfs dfs -setfacl --set` takes it.
+    pub const HDFS_ACL: &str = "hdfs-acl";
     /// The owner of a local file: `UID:GID`.
     pub const OWNER: &str = "posix-owner";
     /// The mode of a local directory, in octal.
@@ -62,7 +64,7 @@ pub mod field {
 
 /// The kind of each name prefix in [`Attributes::passed_on`]. Other names, such as checksums,
 /// describe one stored object and are never written.
-const FIELDS: [(&str, Attribute); 18] = [
+const FIELDS: [(&str, Attribute); 19] = [
     (field::S3_ENCRYPTION, Attribute::Encryption),
     (field::AZURE_SCOPE, Attribute::Encryption),
     (field::GOOGLE_KEY, Attribute::Encryption),
@@ -73,6 +75,7 @@ const FIELDS: [(&str, Attribute); 18] = [
     (field::ACL, Attribute::Acl),
     (field::AZURE_ACL, Attribute::Acl),
     (field::GOOGLE_ACL, Attribute::Acl),
+    (field::HDFS_ACL, Attribute::Acl),
     (field::S3_TAG_COUNT, Attribute::Tags),
     (field::AZURE_TAG_COUNT, Attribute::Tags),
     (field::AZURE_TIER, Attribute::StorageClass),

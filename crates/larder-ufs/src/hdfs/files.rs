@@ -12,6 +12,9 @@ use crate::{
     http::{UploadSource, headers::sanitize},
 };
 
+/// The text of each combination of three permission bits in an ACL.
+pub(super) const ACTIONS: [&str; 8] = ["---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"];
+
 /// A file or a directory.
 pub(crate) struct HdfsInode {
     pub(super) name: String,
@@ -21,6 +24,7 @@ pub(crate) struct HdfsInode {
     pub(super) length: u64,
     pub(super) modified: i64,
     pub(super) permissions: u16,
+    pub(super) has_acl: bool,
 }
 
 #[async_trait]
@@ -50,6 +54,12 @@ pub(crate) trait HdfsClient: Send + Sync {
 
     /// Deletes a file or an empty directory.
     async fn delete(&self, path: &str) -> Result<()>;
+
+    /// Returns the entries of a file's ACL that its mode does not hold, such as `user:ana:r--`.
+    async fn acl_entries(&self, path: &str) -> Result<Vec<String>>;
+
+    /// Replaces a file's ACL and mode with the comma-separated entries in `acl`.
+    async fn set_acl(&self, path: &str, acl: &str) -> Result<()>;
 
     /// Creates or deletes a snapshot, and returns whether it succeeded.
     async fn snapshot(&self, _path: &str, _name: &str, _should_exist: bool) -> bool {

@@ -6,7 +6,9 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use hdfs_native::{
-    Client, ClientBuilder, HdfsError, WriteOptions, acl::AclEntryScope, client::FileStatus,
+    Client, ClientBuilder, HdfsError, WriteOptions,
+    acl::{AclEntry, AclEntryScope},
+    client::FileStatus,
     file::FileReader,
 };
 use larder_async_trait::async_trait;
@@ -16,7 +18,7 @@ use tokio::{sync::OnceCell, time::timeout};
 
 use super::{
     credentials::{self, HadoopCredentials},
-    files::{HdfsClient, HdfsInode, exception_to_error},
+    files::{ACTIONS, HdfsClient, HdfsInode, exception_to_error},
     umask::CreateMode,
 };
 use crate::{ByteStream, http::UploadSource, settings::S3Config};
@@ -28,6 +30,8 @@ const READERS_MAX: usize = 256;
 /// handles attempts and backoff.
 const FAILOVER: [(&str, &str); 2] =
     [("dfs.client.failover.max.attempts", "4"), ("dfs.client.failover.sleep.base.millis", "10")];
+/// The bit that the NameNode adds to the mode of a file with an ACL.
+const ACL_BIT: u16 = 1 << 12;
 const NO_ACLS: [&str; 3] =
     ["AclException", "UnsupportedOperationException", "RpcNoSuchMethodException"];
 
@@ -172,6 +176,21 @@ fn inode(response: &FileStatus, requested_path: &str) -> HdfsInode {
         length: response.length as u64,
         modified: response.modification_time.cast_signed(),
         permissions: response.permission,
+        has_acl: response.permission & ACL_BIT != 0,
+    }
+}
+
+/// Parses `KIND:NAME:ACTIONS`. The library's own conversions panic on unknown words.
+fn parse_acl_entry(text: &str) -> Result<AclEntry> {
+    let fields: Vec<&str> = text.split(':').collect();
+    match fields[..] {
+        [kind @ ("user" | "group" | "mask" | "other"), name, actions]
+            if ACTIONS.contains(&actions) =>
+        {
+            let name = (!name.is_empty()).then(|| name.to_owned());
+            Ok(AclEntry::new(kind, AclEntryScope::Access, actions, name))
+        }
+        _ => Err(Error::invalid(format!("{text:?} is not an entry of a file's ACL"))),
     }
 }
 
@@ -243,6 +262,22 @@ impl HdfsClient for NativeHdfs {
     async fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<()> {
         let client = self.client_for_change().await?;
         with_timeout(to, client.rename(&format!("/{from}"), &format!("/{to}"), replaces)).await
+    }
+
+    async fn acl_entries(&self, path: &str) -> Result<Vec<String>> {
+        let client = self.client().await?;
+        let status = with_timeout(path, client.get_acl_status(&format!("/{path}"))).await?;
+        let text = |entry: &AclEntry| {
+            let name = entry.name.as_deref().unwrap_or_default();
+            format!("{}:{name}:{}", entry.r#type, entry.permissions)
+        };
+        Ok(status.entries.iter().map(text).collect())
+    }
+
+    async fn set_acl(&self, path: &str, acl: &str) -> Result<()> {
+        let entries = acl.split(',').map(parse_acl_entry).collect::<Result<Vec<_>>>()?;
+        let client = self.client_for_change().await?;
+        with_timeout(path, client.set_acl(&format!("/{path}"), entries)).await
     }
 
     async fn delete(&self, path: &str) -> Result<()> {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, PosixMetadata, Random, Result, Version, fence,
-    optional,
+    Attributes, Error, ErrorKind, FileStatus, PosixMetadata, Random, Result, Version,
+    attribute::field, fence, optional,
 };
 
 use super::{
-    files::{HdfsClient, HdfsInode},
+    files::{ACTIONS, HdfsClient, HdfsInode},
     umask::{CreateMode, Umask},
 };
 use crate::{
@@ -36,6 +36,12 @@ pub(crate) struct Hdfs {
     /// The umask from the Hadoop configuration. It is stored as a `Result`, so that an invalid
     /// configuration fails only writes.
     pub(crate) umask: Result<Umask>,
+}
+
+/// Who may use a new file. The ACL takes precedence.
+struct FileAccess {
+    mode: CreateMode,
+    acl: Option<String>,
 }
 
 /// Returns the HDFS path for `name`, or `None` if HDFS cannot represent it.
@@ -87,18 +93,35 @@ impl Hdfs {
         Ok(())
     }
 
+    /// Returns the ACL of the file `inode` at `path`, if it has one. The group bits of its mode are
+    /// then the mask.
+    async fn acl_of(&self, path: &str, inode: &HdfsInode) -> Result<Option<String>> {
+        if inode.is_directory || !inode.has_acl {
+            return Ok(None);
+        }
+        let entries = self.metadata_client.acl_entries(path).await?.join(",");
+        let [user, mask, other] =
+            [6_u16, 3, 0].map(|shift| ACTIONS[usize::from((inode.permissions >> shift) & 0o7)]);
+        Ok(Some(format!("user::{user},{entries},mask::{mask},other::{other}")))
+    }
+
     async fn write_as(
         &self,
         draft: &str,
         name: &str,
         file: NewFile<'_>,
-        mode: CreateMode,
+        access: FileAccess,
     ) -> Result<FileStatus> {
         let source = UploadSource::new(file.body, file.length);
         if file.length == 0 {
             source.expect_end().await?;
         }
+        // Without its ACL, the file would grant the mask to its group.
+        let mode = if access.acl.is_some() { CreateMode::exactly(0o600) } else { access.mode };
         self.data_client.create(draft, mode, source, file.length).await?;
+        if let Some(acl) = &access.acl {
+            self.data_client.set_acl(draft, acl).await?;
+        }
         let written = self.metadata_client.status(draft).await?;
         if let WritePrecondition::IfVersion(version) = file.precondition
             && optional(self.inode(name).await)?.is_none_or(|it| it.status().version != *version)
@@ -194,6 +217,10 @@ impl Adapter for Hdfs {
             self.data_client.make_directory(path, umask.apply(0o777)).await?;
             return Ok(full_status(&self.metadata_client.status(path).await?));
         }
+        let acl = match (file.attributes.field(field::HDFS_ACL), &existing) {
+            (None, Some(existing)) => self.acl_of(path, existing).await?,
+            (given, _) => given.map(str::to_owned),
+        };
         let mode = match existing {
             Some(existing) => CreateMode::exactly(existing.permissions),
             None => {
@@ -204,7 +231,7 @@ impl Adapter for Hdfs {
         };
         let parent = &path[..path.rfind('/').map_or(0, |at| at + 1)];
         let draft = format!("{parent}{TEMPORARY_PREFIX}{:x}", Random::new().next());
-        let written = self.write_as(&draft, name, file, mode).await;
+        let written = self.write_as(&draft, name, file, FileAccess { mode, acl }).await;
         if written.is_err()
             && let Err(error) = fence::exempt(self.data_client.delete(&draft)).await
         {
@@ -235,7 +262,21 @@ impl Adapter for Hdfs {
         if from == to {
             Ok(full_status(&source))
         } else {
+            let acl = self.acl_of(from, &source).await?;
+            attributes.passed_on.extend(acl.map(|acl| (field::HDFS_ACL.to_owned(), acl)));
             copy_through(self, from, to, Some(&attributes), precondition).await
+        }
+    }
+
+    fn acl_field(&self) -> Option<&'static str> {
+        Some(field::HDFS_ACL)
+    }
+
+    async fn acl(&self, name: &str) -> Result<Option<String>> {
+        let Some(path) = path_of(name) else { return Ok(None) };
+        match optional(self.metadata_client.status(path).await)? {
+            Some(inode) => self.acl_of(path, &inode).await,
+            None => Ok(None),
         }
     }
 

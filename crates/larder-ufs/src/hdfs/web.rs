@@ -196,6 +196,7 @@ fn inode(response: &Value) -> Result<HdfsInode> {
             length: response["length"].as_u64()?,
             modified: response["modificationTime"].as_i64()?,
             permissions: u16::from_str_radix(response["permission"].as_str()?, 8).ok()?,
+            has_acl: response["aclBit"] == true,
         })
     };
     read().ok_or_else(|| rest::invalid_response("no status"))
@@ -277,6 +278,18 @@ impl HdfsClient for WebHdfs {
 
     async fn delete(&self, path: &str) -> Result<()> {
         self.request(Method::DELETE, path, "DELETE").await.map(drop)
+    }
+
+    async fn acl_entries(&self, path: &str) -> Result<Vec<String>> {
+        let mut response = self.json(path, "GETACLSTATUS").await?;
+        let entries = response.pointer_mut("/AclStatus/entries").map(Value::take);
+        let entries = entries.and_then(|it| serde_json::from_value::<Vec<String>>(it).ok());
+        entries.ok_or_else(|| rest::invalid_response("no ACL"))
+    }
+
+    async fn set_acl(&self, path: &str, acl: &str) -> Result<()> {
+        let operation = format!("SETACL&aclspec={}", rest::encode_component(acl));
+        self.request(Method::PUT, path, &operation).await.map(drop)
     }
 
     async fn snapshot(&self, path: &str, name: &str, should_exist: bool) -> bool {
