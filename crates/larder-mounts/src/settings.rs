@@ -73,6 +73,9 @@ settings! {
         /// Show the objects of an S3 store as executable on the FUSE file system. Other stores
         /// ignore this.
         executable: bool = false,
+        /// Allow an `hdfs://` mount without a WebHDFS `endpoint`. Larder then does not notice when
+        /// a file is replaced by another with the same size and time.
+        trust_times: bool = false,
         /// Price of one million requests to the store, in any currency. `larder status --verbose`
         /// and `larder advise` report costs in the same currency. If unset, requests are free.
         price_per_million_requests: Option<Price>,

@@ -148,6 +148,7 @@ pub(crate) fn s3_config(mount: &Mount) -> S3Config {
         anonymous: mount.anonymous,
         requester_pays: mount.requester_pays,
         executable: mount.executable,
+        trust_times: mount.trust_times,
         write_headers: mount.write_headers.clone().unwrap_or_default(),
         ..S3Config::default()
     }

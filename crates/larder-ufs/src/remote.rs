@@ -182,6 +182,14 @@ impl RemoteLocation {
                 prefix.clear();
                 Arc::new(WebServerAdapter::new(rest, &uri, config.names_file.as_deref())?)
             }
+            // Only WebHDFS reports the file id, which tells a file from its replacement.
+            #[cfg(feature = "hdfs")]
+            RemoteBackend::Hdfs if config.s3.endpoint.is_none() && !config.s3.trust_times => {
+                return Err(Error::invalid(
+                    "hdfs:// alone misses a file's replacement of the same size and time; set the \
+                     mount's endpoint to WebHDFS (http://NAMENODE:9870), or set trust_times = true",
+                ));
+            }
             #[cfg(feature = "hdfs")]
             RemoteBackend::Hdfs | RemoteBackend::WebHdfs => {
                 Arc::new(self.open_hdfs(rest, &endpoint, config, environment))

@@ -83,6 +83,8 @@ pub struct S3Config {
     pub requester_pays: bool,
     /// Present all objects as executable files.
     pub executable: bool,
+    /// Let an `hdfs://` mount without an endpoint identify content by size and time alone.
+    pub trust_times: bool,
     /// Extra headers for every request that creates an object.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub write_headers: BTreeMap<String, String>,

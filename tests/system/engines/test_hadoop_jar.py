@@ -139,7 +139,7 @@ def mount_points_lose_nothing(call, stored):
 def test_hdfs_uris_and_unmapped_alluxio_paths(make_larder, tmp_path):
     (home := tmp_path / "hdfs").mkdir()
     with hdfs(home) as (environment, _, _):
-        config = mount("hdfs://both/kept", writable=True)
+        config = mount("hdfs://both/kept", trust_times=True, writable=True)
         (larder := make_larder({}, config=config, environment=environment)).start()
         (home / "core-site.xml").rename(tmp_path / "hdfs-site.xml")
         site = settings(larder, "hdfs", "alluxio", lake="hdfs://both/kept, alluxio:///a/b")

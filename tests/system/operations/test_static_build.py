@@ -104,7 +104,7 @@ def test_name_service_modules_of_the_host_are_not_loaded(root, confined, origin)
 def test_hdfs_with_kerberos_is_refused_although_the_host_has_the_library(binary, make_larder, tmp_path):
     with hdfs(tmp_path, "kerberos") as (environment, _, _):
         environment.update(KRB5_CONFIG=next(tmp_path.glob("*/krb5.conf")))
-        larder = make_larder({}, config=mount("hdfs://both/lake"), environment=environment, binary=binary)
+        larder = make_larder({}, config=mount("hdfs://both/lake", trust_times=True), environment=environment, binary=binary)
         assert "use a dynamically linked build" in refusal(larder)
 
 

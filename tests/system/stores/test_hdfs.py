@@ -15,14 +15,14 @@ pytestmark = FULL
 @pytest.mark.timeout(600)
 def test_both_protocols_conform(tmp_path):
     with hdfs(tmp_path) as (environment, web, _):
-        for uri, more in [("hdfs://both/lake", {}), ("webhdfs://both/web", {"endpoint": ",".join(web[::-1])})]:
+        for uri, more in [("hdfs://both/lake", {"trust_times": True}), ("webhdfs://both/web", {"endpoint": ",".join(web[::-1])})]:
             conforms(uri, environment, **more)
 
 
 def test_open_files_snapshots_and_a_namenode_that_dies(make_larder, bucket, stored, tmp_path):
     with hdfs(tmp_path) as (environment, web, order):
         make = lambda config: make_larder({"s3": f"s3://{bucket}"}, writable=["s3"], config=config, environment=environment)
-        larder = make(mount("hdfs://both/kept", freshness="always", writable=True)
+        larder = make(mount("hdfs://both/kept", trust_times=True, freshness="always", writable=True)
                       + mount("hdfs://both/kept", "summed", writable=True, endpoint=",".join(web)))
         larder.start()
         order("begin")
@@ -32,21 +32,21 @@ def test_open_files_snapshots_and_a_namenode_that_dies(make_larder, bucket, stor
         order("snapshot")
         (standby := make(mount(f"webhdfs://{web[1][7:]}/kept"))).start()
         assert "in standby" in standby.cli("cat", "/lake/f", check=False).stderr
-        assert "/none does not exist" in refusal(make(mount("hdfs://both/none")))
+        assert "/none does not exist" in refusal(make(mount("hdfs://both/none", trust_times=True)))
         assert ".snapshot/v/" in larder.cli("snapshot", "create", "summed", "v").stdout
         order("fail")
         assert code(larder.s3.put_object, Bucket="lake", Key="f", Body=b"new") == "ok"
         larder.cli("sync", "/summed", "/s3")
         larder.cli("verify", "/summed", "/s3")
         assert stored() == {"f": b"new"} and larder.cli("cat", "/summed@v/f").stdout == "half and half"
-        (old := make(mount("hdfs://both/kept/.snapshot/s"))).start()
+        (old := make(mount("hdfs://both/kept/.snapshot/s", trust_times=True))).start()
         assert get(old.s3, "f") == b"half and half" and "the mount is immutable" in old.cli("explain", "/lake/f").stdout
 
 
 def test_kerberos_by_keytab_and_by_ticket_with_encryption(make_larder, tmp_path):
     with hdfs(tmp_path, "kerberos") as (environment, _, _):
         environment.update(KRB5_CONFIG=next(tmp_path.glob("*/krb5.conf")), KRB5CCNAME=tmp_path / "ticket")
-        make = lambda **more: make_larder({}, config=mount("hdfs://both/lake", **more), environment=environment)
+        make = lambda **more: make_larder({}, config=mount("hdfs://both/lake", trust_times=True, **more), environment=environment)
         assert "run kinit" in refusal(make())
         (writer := make(writable=True, profile="hdfs/localhost@EXAMPLE.COM", credentials_file=tmp_path / "keytab")).start()
         writer.s3.put_object(Bucket="lake", Key="f", Body=b"secret" * 99_999)

@@ -160,7 +160,7 @@ def test_spnego_with_keytabs_tickets_tokens_and_failover(make_larder, tmp_path):
 
         assert "run kinit" in refusal(make(at()))
         assert "profile to its principal" in refusal(make(at(**keytab | {"profile": "bob"})))
-        for config in (at(), mount("hdfs://both/lake")):
+        for config in (at(), mount("hdfs://both/lake", trust_times=True)):
             said = refusal(make(config, with_private_tmp(tmp_path), KRB5CCNAME="/tmp/krb5cc_larder"))
             assert "PrivateTmp" in said and "KRB5CCNAME=/var/lib/larder/krb5cc" in said
         (service := make(at(), with_private_tmp(tmp_path), KRB5CCNAME=ticket)).start()

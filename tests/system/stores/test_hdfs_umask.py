@@ -7,7 +7,7 @@ import urllib.parse
 import pytest
 from support.harness import FULL
 from support.hdfs import hdfs
-from support.stores import mount, serving
+from support.stores import mount, refusal, serving
 
 UMASK = "fs.permissions.umask-mode"
 
@@ -116,7 +116,7 @@ def test_an_acl_is_kept_in_its_mount_and_reported_elsewhere(make_larder, tmp_pat
 @FULL
 def test_both_protocols_keep_an_acl(make_larder, tmp_path):
     with hdfs(tmp_path) as (environment, web, order):
-        config = mount("hdfs://both/lake", "rpc", writable=True)
+        config = mount("hdfs://both/lake", "rpc", trust_times=True, writable=True)
         config += mount("webhdfs://both/web", "web", writable=True, endpoint=",".join(web))
         (larder := make_larder({}, config=config, environment=environment)).start()
         for name, top in ("rpc", "lake"), ("web", "web"):
@@ -124,6 +124,11 @@ def test_both_protocols_keep_an_acl(make_larder, tmp_path):
             order(f"acl /{top}/pay user:auditor:r--")
             larder.s3.put_object(Bucket=name, Key="pay", Body=b"new")
             assert "ACL" in larder.cli("cp", f"/{name}/pay", f"file://{tmp_path}/out/{name}").stderr
+
+
+def test_the_native_protocol_alone_needs_consent(make_larder):
+    said = refusal(make_larder({}, config=mount("hdfs://both/lake")))
+    assert "WebHDFS" in said and "trust_times" in said
 
 
 def test_the_mount_refuses_what_it_cannot_keep(make_larder, tmp_path):
@@ -147,7 +152,7 @@ def test_each_way_to_write_gives_the_modes_of_hadoops_client(make_larder, tmp_pa
         order("acl /web default:user:bob:rwx,default:other::---")
         for at, umask in enumerate(["027", "u=rwx,g=,o=", "a+rwx,o-w"]):
             configure(tmp_path, hdfs=setting(umask))
-            config = mount("hdfs://both", "rpc", writable=True) + mount("webhdfs://both", "web", writable=True, endpoint=",".join(web))
+            config = mount("hdfs://both", "rpc", trust_times=True, writable=True) + mount("webhdfs://both", "web", writable=True, endpoint=",".join(web))
             (larder := make_larder({}, config=config, environment=environment, fuse=tmp_path / f"mnt{at}")).start()
             for top in ("lake", "web"):
                 order(f"put {umask} /{top}/{at}/d/f")
