@@ -2,7 +2,7 @@
 """No copy silently changes who may read a file, its key, or what it costs."""
 
 import pytest
-from support.clouds import AZURE_KEY, Blob, DataLake, Google, mounted
+from support.clouds import AZURE_KEY, Azure, Blob, DataLake, Google, mounted
 from support.relay import Relay, error
 from support.stores import mount
 
@@ -57,6 +57,20 @@ def test_a_google_acl_is_kept_in_its_bucket_and_reported_elsewhere(tmp_path):
         assert "ACL" in larder.cli("cp", "/lake/b", f"file://{tmp_path}/out/copy").stderr
         refused = larder.cli("mv", "/lake/b", f"file://{tmp_path}/out/moved", check=False)
         assert refused.returncode != 0 and "ACL" in refused.stderr and "b" in google.objects
+
+
+def test_a_blob_whose_tags_are_unreadable_is_not_moved(tmp_path):
+    class Tagged(Azure):
+        def __call__(self, request):
+            if "comp=tags" in request.path:
+                return self.error(403, "AuthorizationPermissionMismatch")
+            status, headers, body = super().__call__(request)
+            return status, headers | {"x-ms-tag-count": "1"}, body
+
+    with mounted(tmp_path, azure := Tagged(), "az://box", AZURE_KEY) as larder:
+        azure.blobs["a"] = Blob(b"x")
+        assert "index tags" in larder.cli("mv", "/lake/a", "/lake/b", check=False).stderr
+        assert list(azure.blobs) == ["a"]
 
 
 def test_a_standard_object_stays_so_in_a_cold_bucket(tmp_path):

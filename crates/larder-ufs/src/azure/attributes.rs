@@ -65,10 +65,10 @@ impl Azure {
     pub(super) async fn get_tags(&self, name: &str) -> Result<Option<String>> {
         let head = rest::request_head(Method::GET, &format!("{}&comp=tags", self.url(name)))?;
         match self.send(head, OutgoingBody::empty(), name).await {
-            Err(error) if error.kind() == ErrorKind::Denied => {
-                tracing::warn!(name, %error, "cannot read index tags, so they are not kept");
-                Ok(None)
-            }
+            Err(error) if error.kind() == ErrorKind::Denied => Err(error.context(
+                "cannot keep the blob's index tags without the permission to read them (the \
+                     role Storage Blob Data Owner has it)",
+            )),
             reply => {
                 let root = Element::parse(&self.rest.bytes(reply?).await?);
                 Ok(encode_tags(&root.map_err(rest::invalid_response)?))
