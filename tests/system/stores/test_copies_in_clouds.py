@@ -21,6 +21,13 @@ def test_a_move_in_a_data_lake_keeps_acls_or_fails(tmp_path):
         assert list(lake.blobs) == ["staff/2026/pay"]
 
 
+def test_a_move_in_a_data_lake_locks_nobody_out(tmp_path):
+    with mounted(tmp_path, lake := DataLake(), "az://box", AZURE_KEY) as larder:
+        lake.blobs["pay"], lake.acls, lake.may_set = Blob(b"x"), {"pay": f"{DataLake.DEFAULT},user:auditor:rw-"}, False
+        assert "did not set its ACL" in larder.cli("mv", "/lake/pay", "/lake/moved", check=False).stderr
+        assert list(lake.blobs) == ["pay"]
+
+
 def test_an_edit_keeps_an_acl_and_a_copy_to_another_store_reports_it(tmp_path):
     with mounted(tmp_path, lake := DataLake(), "az://box", AZURE_KEY, fuse=True) as larder:
         lake.blobs["pay"], lake.acls = Blob(b"x"), {"pay": PRIVATE}

@@ -16,7 +16,8 @@ use crate::{
     layer::retry::Retrier,
 };
 
-const OWNERS: [&str; 2] = ["x-ms-group", "x-ms-owner"];
+const GROUP: &str = "x-ms-group";
+const OWNER: &str = "x-ms-owner";
 
 impl Azure {
     /// Runs `copy`, and gives the access control of their sources to `to` and to the directories
@@ -102,7 +103,7 @@ impl Azure {
                         self.delete(to, Some(&status.version)).await?;
                     }
                     // After `Denied`, the caller would stream the file instead.
-                    let what = "the dfs endpoint did not set its ACL";
+                    let what = "the dfs endpoint did not set its ACL or group";
                     return Err(Error::internal(format!("cannot write {name}: {what}: {error}")));
                 }
             }
@@ -127,7 +128,7 @@ impl Azure {
             return Ok(false);
         }
         let url = self.dfs_url(name) + "&action=setAccessControl";
-        for header in [AZURE_ACL].into_iter().chain(OWNERS) {
+        for header in [AZURE_ACL, GROUP, OWNER] {
             let Some(value) = wanted.get(header).filter(|it| found.get(header) != Some(it)) else {
                 continue;
             };
@@ -135,10 +136,11 @@ impl Azure {
             head.headers.insert(header, value.clone());
             match self.send(head, OutgoingBody::empty(), name).await {
                 Ok(_) => is_changed = true,
-                Err(error) if header == AZURE_ACL && (error.is_transient() || !is_stricter) => {
-                    return Err(error);
+                // As on a disk, the copy of another user's file belongs to whoever made it.
+                Err(error) if header == OWNER && !error.is_transient() => {
+                    tracing::warn!(name, %error, "the owner was not kept");
                 }
-                Err(error) => tracing::warn!(name, header, %error, "access was not kept"),
+                Err(error) => return Err(error),
             }
         }
         Ok(is_changed)
