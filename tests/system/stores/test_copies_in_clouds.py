@@ -37,7 +37,7 @@ def test_an_edit_keeps_an_acl_and_a_copy_to_another_store_reports_it(tmp_path):
         assert (lake.blobs["pay"].body, lake.acls) == (b"xy", {"pay": PRIVATE})
 
 
-def test_an_edit_warns_of_the_annotations_that_it_drops(minio, larder_on, tmp_path):
+def test_an_edit_that_would_drop_annotations_is_refused(minio, larder_on, tmp_path):
     listing = b"<Output><Annotations><Entry><AnnotationName>label</AnnotationName></Entry></Annotations></Output>"
 
     def as_amazon(request):
@@ -48,9 +48,9 @@ def test_an_edit_warns_of_the_annotations_that_it_drops(minio, larder_on, tmp_pa
     with Relay(minio) as relay:
         relay.intercept = as_amazon
         (larder := larder_on(relay, {"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt")).start()
-        with open(larder.fuse / "lake/a", "ab") as file:
+        with pytest.raises(OSError), open(larder.fuse / "lake/a", "ab") as file:
             file.write(b"y")
-        larder.wait_for_log("annotations")
+        assert minio.s3.get_object(Bucket=bucket, Key="a")["Body"].read() == b"x"
 
 
 def test_a_google_acl_is_kept_in_its_bucket_and_reported_elsewhere(tmp_path):

@@ -155,7 +155,7 @@ pub struct Lookups {
     pub tags: bool,
     /// Whether to fetch an object's ACL.
     pub acl: bool,
-    /// Whether an upload will replace the object, so that the loss of annotations is logged.
+    /// Whether an upload will replace the object, which is refused if it has annotations.
     pub is_edit: bool,
     /// Whether a job asks, so that readers go first.
     pub is_bulk: bool,

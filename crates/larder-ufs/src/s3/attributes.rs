@@ -131,8 +131,12 @@ impl S3Store {
             let status = self.fetch_status(key).await?;
             found.absorb(&status.attributes.unwrap_or_default());
         }
-        if lookups.is_edit && !is_own {
-            _ = self.warn_of_annotations(key).await;
+        if lookups.is_edit && !is_own && self.has_annotations(key).await? {
+            return Err(Error::unsupported(format!(
+                "an edit would lose the annotations of {}; remove them, or write a new file",
+                self.client.endpoint.uri(key)
+            ))
+            .permanent());
         }
         if lookups.tags {
             found.tags = self.tags(key).await?;
@@ -241,19 +245,15 @@ impl S3Store {
         }
     }
 
-    /// Warns if `key` has annotations, which Amazon copies only in a single request.
-    pub(super) async fn warn_of_annotations(&self, key: &Key) -> Result<()> {
+    /// Returns whether `key` has annotations, which Amazon copies only in a single request.
+    pub(super) async fn has_annotations(&self, key: &Key) -> Result<bool> {
         if self.client.server() != ServerKind::Amazon {
-            return Ok(());
+            return Ok(false);
         }
         let name = self.client.endpoint.name_to_find(key)?;
         let call = S3Call::new(Method::GET, Some(&name)).query(&[("annotation", "")]);
         let listed = xml::parse(self.request("stat", call).await?.body());
-        if listed.is_ok_and(|it| it.find_text("AnnotationName").is_some()) {
-            let uri = self.client.endpoint.uri(key);
-            tracing::warn!(uri, "an edit or a copy in parts does not keep annotations");
-        }
-        Ok(())
+        Ok(listed.is_ok_and(|it| it.find_text("AnnotationName").is_some()))
     }
 
     fn has_written(&self, key: &Key, known: Option<&FileStatus>) -> bool {

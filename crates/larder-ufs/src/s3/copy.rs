@@ -250,7 +250,14 @@ impl S3Store {
         if let Some(tags) = readable(from.store.tags(from.key).await)? {
             headers.insert("x-amz-tagging", value(&tags)?);
         }
-        Box::pin(from.store.warn_of_annotations(from.key)).await?;
+        if Box::pin(from.store.has_annotations(from.key)).await? {
+            // After `Unsupported`, the caller would stream the file, and lose them too.
+            return Err(Error::internal(format!(
+                "a copy in parts would lose the annotations of {}; remove them first",
+                from.store.client.endpoint.uri(from.key)
+            ))
+            .permanent());
+        }
         let parts = PartLayout::new(from.status.length, COPY_PART_SIZE);
         let exact = CopySource { is_exact: true, ..from };
         let any = CopySource { is_exact: false, ..from };
