@@ -248,6 +248,11 @@ impl Draft {
         self.staging.starts_with(&staged, stored).await
     }
 
+    /// Records that the draft's data has not reached `link`, so that the next barrier fails.
+    pub fn record_lost_link(&self, link: &Path) {
+        self.staging.losses.record(&self.staging.new_path(), link);
+    }
+
     /// Keeps the draft aside if it has data to upload.
     pub fn forfeit(&self, reason: &str) {
         if self.has_own_data() {

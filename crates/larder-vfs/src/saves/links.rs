@@ -48,13 +48,18 @@ impl SavePipeline {
     }
 
     /// Gives the links of a closed draft what was written after the last `close`, through a memory
-    /// mapping, and makes them separate files.
+    /// mapping, and makes them separate files. No call is left to fail, so a barrier does.
     pub(super) async fn finish_links(&self, draft: &Arc<Draft>) {
         if draft.has_no_writer()
             && let Err(error) = self.update_links(draft).await
         {
             let path = draft.path();
-            tracing::warn!(%path, %error, "failed to write a closed file to its linked names");
+            tracing::error!(%path, %error, "failed to write a closed file to its linked names");
+            for link in self.handles.open_links.get(draft.id) {
+                if link.stat != draft.stat() {
+                    draft.record_lost_link(&link.path);
+                }
+            }
         }
         self.forget_links_if_closed(draft);
     }
