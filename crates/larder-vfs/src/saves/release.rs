@@ -45,8 +45,12 @@ impl SavePipeline {
         TaskKind::Release.spawn_on(&self.context.runtime, async move {
             let Some(this) = wait_while(this, clock, is_needed).await else { return };
             if let Err(error) = handle.draft.detect_mapped_writes().await {
-                let path = handle.draft.path();
-                tracing::warn!(%path, %error, "cannot check a mapped file for changes");
+                // The file may have writes that nothing else knows of, so it must not be dropped.
+                let reason = format!("it was mapped, and cannot be checked for changes: {error}");
+                if !handle.draft.is_abandoned() {
+                    _ = handle.draft.give_way(&reason);
+                    this.versions.forget_if_abandoned(&handle.draft);
+                }
             }
             this.close_under_fence(handle);
         });
