@@ -36,7 +36,7 @@ def copy(transport: Transport, pairs: Sequence[Pair], *, ignore_missing: bool) -
     list(map_concurrently(copy_one, pairs))
 
 
-def move(transport: Transport, pairs: Sequence[Pair]) -> None:
+def move(transport: Transport, pairs: Sequence[Pair], *, drop_protection: bool) -> None:
     """Copies all sources, and then removes each that is still the version that was copied."""
     tree = Tree(transport)
     pairs = [pair for pair in pairs if _identity(pair[0].name) != _identity(pair[1])]
@@ -65,6 +65,8 @@ def move(transport: Transport, pairs: Sequence[Pair]) -> None:
         return source
 
     sources = list(map_concurrently(copy_version, pairs))
+    if not drop_protection:
+        list(map_concurrently(lambda pair: _check_nothing_lost(transport, *pair), pairs))
     files = [it for it in sources if not it.is_directory]
     outcomes = map_concurrently(lambda it: _delete_unchanged(transport, it), files)
     failures = {it.name: error for it, error in zip(files, outcomes, strict=True) if error}
@@ -127,6 +129,16 @@ def _check_not_an_alias(tree: Tree, source: Entry, target: str) -> None:
     if existing and existing._replace(name=source.name) == tree.list_file(source.name):
         message = f"it may be the same file as /{source.name}; use `larder mv`, which can tell"
         raise os_error(errno.EINVAL, target, message)
+
+
+def _check_nothing_lost(transport: Transport, source: Entry, target: str) -> None:
+    """A copy through the S3 API succeeds without the attributes that it does not carry."""
+    if source.is_directory or not (wanted := objects.store_attributes(transport, source.name)):
+        return
+    if lost := ", ".join(sorted(wanted - objects.store_attributes(transport, target))):
+        remedy = "use `larder mv`, or pass drop_protection=True"
+        message = f"its copy lacks its {lost}, so nothing was removed; {remedy}"
+        raise os_error(errno.ENOTSUP, source.name, message)
 
 
 def _copy_entry(transport: Transport, source: Entry, target: str, implied: set[str]) -> None:

@@ -29,6 +29,14 @@ IF_ABSENT: Headers = {"if-none-match": "*"}
 DELETE_KEYS_MAX = 1000
 
 _CHUNK = 1 << 20
+_STORE_ATTRIBUTES = {
+    "x-amz-tagging-count": "tags",
+    "x-amz-server-side-encryption-aws-kms-key-id": "encryption",
+    "x-amz-object-lock-mode": "object lock",
+    "x-amz-object-lock-legal-hold": "legal hold",
+    "x-amz-storage-class": "storage class",
+    "x-amz-website-redirect-location": "website redirect",
+}
 _CONTENT_HEADERS = (
     "cache-control",
     "content-disposition",
@@ -100,6 +108,13 @@ def head(transport: Transport, name: str) -> tuple[Entry, Headers]:
     names = (it.lower() for it in headers if it.lower().startswith(_CONTENT_HEADERS))
     kept = {it: headers[it] for it in names}
     return _entry_of(name, headers), kept
+
+
+def store_attributes(transport: Transport, name: str) -> set[str]:
+    """Returns the kinds of attribute that a file has, of those that a copy may silently lack."""
+    headers = transport.send(Request("HEAD", f"/{name}")).headers
+    present = {it.lower() for it in headers if headers[it] not in ("0", "OFF", "STANDARD")}
+    return {kind for header, kind in _STORE_ATTRIBUTES.items() if header in present}
 
 
 def read(transport: Transport, name: str, start: int, end: int | None) -> bytes:

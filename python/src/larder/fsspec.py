@@ -396,11 +396,13 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: int | None = None,
         *,
         yes: bool = False,
+        drop_protection: bool = False,
         **kwargs: Any,
     ) -> None:
         """Copies on the server, and then removes the versions that it copied. It is not atomic.
 
-        Moving a whole mount needs `yes`.
+        Moving a whole mount needs `yes`. Nothing is removed if a copy lacks the tags, KMS key,
+        lock or storage class of its source, unless `drop_protection` is set.
         """
         if list(map(_name, as_texts(path1))) == list(map(_name, as_texts(path2))):
             return
@@ -411,7 +413,7 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if recursive and not yes:
             _refuse_whole_mount(path1)
         pairs = self._select(recursive, maxdepth).pair(path1, path2, self._side())
-        changes.move(self._transport, pairs)
+        changes.move(self._transport, pairs, drop_protection=drop_protection)
 
     def rm_file(self, path: StrPath) -> None:
         changes.remove(self._transport, [Entry(_name(path))], recursive=False)
