@@ -12,7 +12,7 @@ use crate::lineage;
 const LIMITS: [usize; 2] = [2 << 10, 8 << 10];
 /// Some stores count this prefix of each name too.
 const PREFIX: &str = "x-amz-meta-";
-/// The permissions of an object without a mode.
+/// The permissions of an object without a mode, apart from the execute bits that its mount adds.
 const DEFAULT_PERMISSIONS: u16 = 0o644;
 
 /// Where the modification time of an upload comes from.
@@ -25,10 +25,17 @@ pub(crate) enum TimeSource {
 }
 
 /// Drops dispensable fields until `attributes` fit in the lowest limit that `base` is within.
-pub(crate) fn make_room(attributes: &mut Attributes, base: &Attributes, time: TimeSource) {
+/// `execute` has the execute bits that the object shows without a mode.
+pub(crate) fn make_room(
+    attributes: &mut Attributes,
+    base: &Attributes,
+    execute: u16,
+    time: TimeSource,
+) {
     let Some(limit) = LIMITS.into_iter().find(|limit| size(base) <= *limit) else { return };
     let has_default_mode = Ownership::of(attributes, Owners::Larder).mode.is_none()
-        && PosixMetadata::from_attributes(attributes).permissions == Some(DEFAULT_PERMISSIONS);
+        && PosixMetadata::from_attributes(attributes).permissions
+            == Some(DEFAULT_PERMISSIONS | execute);
     let dispensable = [
         has_default_mode.then_some("mode"),
         Some(lineage::FIELD),
@@ -44,4 +51,21 @@ pub(crate) fn make_room(attributes: &mut Attributes, base: &Attributes, time: Ti
 
 fn size(attributes: &Attributes) -> usize {
     attributes.user.iter().map(|(name, value)| name.len() + value.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mode_is_dropped_only_if_the_object_shows_it_anyway() {
+        let user = vec![("note".to_owned(), "x".repeat(2_030))];
+        let base = Attributes { user, ..Attributes::default() };
+        for (execute, kept) in [(0, None), (0o111, Some(0o644))] {
+            let mut attributes = base.clone();
+            PosixMetadata { permissions: Some(0o644), modified: None }.apply_to(&mut attributes);
+            make_room(&mut attributes, &base, execute, TimeSource::Program);
+            assert_eq!(PosixMetadata::from_attributes(&attributes).permissions, kept);
+        }
+    }
 }

@@ -364,7 +364,8 @@ impl DraftState {
         if let Some(base) = self.stored.as_ref().and_then(|it| it.attributes.as_deref()) {
             let is_written = !self.bytes.are_saved() && self.metadata.are_saved();
             let time = if is_written { TimeSource::Write } else { TimeSource::Program };
-            make_room(&mut attributes, base, time);
+            let execute = self.stored.as_ref().map_or(0, FileStatus::execute_permissions);
+            make_room(&mut attributes, base, execute, time);
         }
         attributes
     }
