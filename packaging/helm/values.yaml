@@ -5,7 +5,8 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 
-# A secret with the entry `cluster-key`. All its entries are mounted in /etc/larder/secret.
+# A secret with the entry `cluster-key`, which authenticates the pods and encrypts their traffic.
+# All its entries are mounted in /etc/larder/secret.
 existingSecret: ""
 
 # The contents of larder.toml, without addresses, [[cache]] and [fuse].
@@ -40,6 +41,7 @@ server:
   hostPath: ""
   # Hand a pod's cached data to its peers before it terminates. Disable for faster restarts.
   leave: true
+  # Use OnDelete, here and for `mount`, for a release whose nodes must restart together.
   updateStrategy: {type: RollingUpdate}
   resources:
     requests: {cpu: "1", memory: 4Gi}
