@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>io.larder</groupId>
   <artifactId>larder-hadoop</artifactId>
-  <version>0.5.0</version>
+  <version>0.6.0</version>
   <description>A Hadoop file system that reads and writes through Larder</description>
   <licenses><license><name>Apache-2.0</name></license></licenses>
 

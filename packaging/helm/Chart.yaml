@@ -1,5 +1,5 @@
 apiVersion: v2
 name: larder
 description: A cache and data access layer for object stores
-version: 0.5.0
-appVersion: 0.5.0
+version: 0.6.0
+appVersion: 0.6.0

@@ -8,5 +8,5 @@ from ._listing import FileInfo
 from ._sampler import Sampler
 from ._snapshots import Snapshot
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 __all__ = ["Client", "Dataset", "FileInfo", "Job", "Sampler", "Snapshot"]
