@@ -9,7 +9,6 @@ use larder_protocol::member::{Member, WorkerId};
 
 use crate::{
     members::{Membership, PeerState, RING_GRACE_PERIOD},
-    nodes::Cluster,
     protocol::Refusal,
     roster::{Roster, RosterRecord},
     wire::NodeInfo,
@@ -29,13 +28,6 @@ const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct RefusedAddress {
     pub(crate) refusal: Refusal,
     at: Duration,
-}
-
-impl Cluster {
-    /// Keeps these nodes from being forgotten unasked, because they may have queued changes.
-    pub fn set_queue_holders(&self, nodes: impl Iterator<Item = WorkerId>) {
-        self.members_mut().queue_holders = nodes.collect();
-    }
 }
 
 impl Membership {

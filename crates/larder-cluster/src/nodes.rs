@@ -340,6 +340,11 @@ impl Cluster {
     pub(crate) fn members_mut(&self) -> RwLockWriteGuard<'_, Membership> {
         self.members.write()
     }
+
+    /// Keeps these nodes from being forgotten unasked, because they may have queued changes.
+    pub fn set_queue_holders(&self, nodes: impl Iterator<Item = WorkerId>) {
+        self.members_mut().queue_holders = nodes.collect();
+    }
 }
 
 #[async_trait]

@@ -14,19 +14,13 @@ use std::{
     path::{Path as LocalPath, PathBuf},
 };
 
-use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::{Path, Result};
-use serde::{Deserialize, Serialize};
 
 use crate::{
+    kept_note::{KEPT, KeptNote, KeptOrigin, NOTE},
     staging::{StagedFile, Staging, remove, remove_data},
     write_back::LOSS,
 };
-
-/// The subdirectory of the staging directory that holds kept files.
-const KEPT: &str = "kept";
-/// The file extension of a kept file's note.
-pub(crate) const NOTE: &str = "kept";
 
 /// A written file that was kept aside and will not be uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,44 +31,6 @@ pub struct KeptFile {
     pub length: u64,
     /// Its original path and the reason it was kept, if known.
     pub origin: Option<KeptOrigin>,
-}
-
-/// The original path of a kept file, and the reason it was kept.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptOrigin {
-    /// The path that it was written to.
-    pub path: Path,
-    /// Why it was not uploaded, as a clause for use in messages.
-    pub why: String,
-}
-
-/// The content of a note.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct KeptNote {
-    #[serde(flatten)]
-    pub(crate) origin: KeptOrigin,
-    /// Whether the next barrier that covers the file must fail.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_unreported: bool,
-}
-
-impl KeptNote {
-    pub(crate) fn read(file: &LocalPath) -> Option<Self> {
-        serde_json::from_slice(&fs::read(file).ok()?).ok()
-    }
-
-    pub(crate) fn write(&self, file: &LocalPath) -> io::Result<()> {
-        AtomicFile::new(file, Durability::Unsynced).write(serde_json::to_vec(self)?)
-    }
-}
-
-/// Returns whether the user has removed the kept file to which `note` belongs.
-pub(crate) fn is_kept_file_removed(note: &LocalPath) -> bool {
-    let number = note.with_file_name(KEPT).join(note.file_stem().unwrap_or_default());
-    match fs::read_dir(number) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    }
 }
 
 /// Returns the kept files in a staging directory.

@@ -61,6 +61,7 @@ mod edit;
 mod incomplete;
 mod journal;
 mod kept;
+mod kept_note;
 mod key_directories;
 mod late;
 mod lineage;
@@ -99,7 +100,8 @@ pub use draft::{DataSource, Draft, OpenMode, SaveTrigger, StatFields, StoredFile
 pub use drafts::Drafts;
 pub use edit::checked_end;
 pub use journal::{DirectoryRename, RenameJournal};
-pub use kept::{KeptFile, KeptOrigin, list_kept};
+pub use kept::{KeptFile, list_kept};
+pub use kept_note::KeptOrigin;
 pub use key_directories::{
     key_directory_name, key_staging, keys_with_leftovers, staging_directories,
 };

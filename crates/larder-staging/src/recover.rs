@@ -22,8 +22,9 @@ use crate::{
     draft::{DataSource, Draft, StatFields},
     drafts::Drafts,
     journal::{DirectoryRename, RenameJournal},
-    staging::{Completeness, DraftRecord, StagedFile, Staging, label_of},
+    staging::{Completeness, DraftRecord, StagedFile, Staging, failed, label_of},
     upload::RELOCATED,
+    write_back::adopt_synced_queue,
 };
 
 /// Delay before recovery retries a file, if the store was unreachable or a program had the file
@@ -72,6 +73,8 @@ impl Drafts {
     /// Starts recovery. Complete files become drafts immediately, and all others are kept aside
     /// before they can be opened.
     pub fn recover(&self) -> Result<Recovery> {
+        let directory = &self.staging.directory;
+        adopt_synced_queue(directory).map_err(|error| failed(directory, error))?;
         self.recover_except(&HashSet::new(), None)
     }
 

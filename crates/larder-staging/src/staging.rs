@@ -42,7 +42,7 @@ use crate::{
     lineage::EditLog,
     mount_journal::MountJournal,
     unchanged::UnchangedBytes,
-    write_back::{Losses, QueuePlace, QueuedNames, UploadQueues, adopt_synced_queue},
+    write_back::{Losses, QueuePlace, QueuedNames, UploadQueues},
 };
 
 /// The file that holds the kernel's boot id.
@@ -148,7 +148,6 @@ impl Staging {
     ) -> Result<Self> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         made.map_err(|error| failed(&directory, error))?;
-        adopt_synced_queue(&directory).map_err(|error| failed(&directory, error))?;
         Ok(Self {
             queues: UploadQueues::default(),
             names: QueuedNames::default(),

@@ -21,7 +21,7 @@ def node(larder_on, minio, tmp_path):
     node = larder_on(minio, {"lake": f"s3://{bucket}", "disk": f"file://{tmp_path}/disk"}, writable=["lake", "disk"])
     node.bucket = bucket
     node.put = lambda key, body=b"rows": minio.s3.put_object(Bucket=bucket, Key=key, Body=body)
-    node.keys = lambda: [it["Key"] for it in minio.s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
+    node.stored_keys = lambda: [it["Key"] for it in minio.s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
     for key in FILES:
         node.put(key)
     node.start()
@@ -57,13 +57,13 @@ def test_a_whole_mount_is_emptied_only_if_that_is_confirmed(node, package, tmp_p
     for call in [lambda: fs.rm("lake/", recursive=True), lambda: fs.mv("larder://lake", "disk/moved")]:
         with pytest.raises(ValueError, match="is a whole mount"):
             call()
-    assert "3 files" in node.cli("rm", "-r", "/lake", "--dry-run").stderr and node.keys() == FILES
+    assert "3 files" in node.cli("rm", "-r", "/lake", "--dry-run").stderr and node.stored_keys() == FILES
     node.cli("mv", "-r", "--yes", "/lake", "/disk/moved")
-    assert node.keys() == []
+    assert node.stored_keys() == []
     node.put("a")
     fs.rm("lake", recursive=True, yes=True)
     run_job(node, {"remove": {"path": "/disk"}}, yes=True)
-    assert node.keys() == [] and not node.cli("ls", "-r", "/disk").stdout
+    assert node.stored_keys() == [] and not node.cli("ls", "-r", "/disk").stdout
 
 
 def test_the_root_of_a_directory_store_has_no_other_spelling(node, tmp_path):
@@ -110,7 +110,7 @@ def test_a_path_means_one_directory_with_or_without_a_slash(node, slash):
     run_job(node, {"copy": {"from": train, "to": f"/lake/copy{slash}"}})
     run_job(node, {"verify": {"from": train, "to": f"/lake/copy{slash}"}})
     run_job(node, {"remove": {"path": train}})
-    assert [it for it in node.keys() if it.startswith("train")] == ["train-v2/a"]
+    assert [it for it in node.stored_keys() if it.startswith("train")] == ["train-v2/a"]
 
 
 def test_a_snapshot_that_could_not_be_restored_is_refused(node, minio, package, tmp_path):

@@ -44,7 +44,7 @@ def test_a_removed_directory_does_not_return(lake):
             change(lake.root / f"{route}-{name}")
             remove(f"{route}-{name}")
     until_idle(larder)
-    assert [key for key in lake.keys() if not key.startswith("moved/")] == []
+    assert lake.keys() == lake.keys("moved/")
 
 
 def test_a_directory_has_its_marker_before_its_last_entry_goes(lake):

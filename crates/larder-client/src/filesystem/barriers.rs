@@ -2,8 +2,8 @@
 //! The barriers: `fsync`, `sync DIR`, `larder flush`, and the end of a server.
 //!
 //! A barrier succeeds only if the store has every acknowledged change that it covers. Unlike a
-//! recall, it therefore fails for a node that is silent, a queue that no mount uploads, and a change
-//! that was given up.
+//! recall, it therefore fails for a node that is silent, a queue that no mount uploads, and a
+//! change that was given up.
 
 use std::sync::Arc;
 

@@ -56,14 +56,14 @@ impl PeerBarriers for BarrierRoute {
 }
 
 impl QueueExchange {
-    /// Makes the barriers of `filesystem` reach the other nodes. Call it before anything is mounted.
+    /// Makes the barriers of `filesystem` reach the other nodes. Call it before any mount.
     pub fn carry_barriers(self: &Arc<Self>, filesystem: &Filesystem) {
         let route = self.route.get_or_init(|| Arc::new(BarrierRoute(Arc::downgrade(self))));
         filesystem.set_peer_barriers(route);
     }
 
-    /// Begins to answer the other nodes. Call it once `filesystem` knows all changes that a previous
-    /// process has left, because an unknown directory then counts as stored.
+    /// Begins to answer the other nodes. Call it once `filesystem` knows all changes that a
+    /// previous process has left, because an unknown directory then counts as stored.
     pub fn begin_answering(&self, filesystem: &Arc<Filesystem>) {
         self.filesystem.get_or_init(|| Arc::downgrade(filesystem));
     }

@@ -236,7 +236,7 @@ impl QueueExchange {
         }
     }
 
-    /// Asks each node for the directories that it knows of, until it answers. Returns whether any has.
+    /// Asks each node once for the directories that it knows of. Returns whether any has answered.
     pub async fn catch_up(self: &Arc<Self>) -> bool {
         let mut asked = self.asked.lock().await;
         let mut new = self.members.live_peers();

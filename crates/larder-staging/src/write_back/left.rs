@@ -2,19 +2,17 @@
 //! What a barrier covers in the staging directories that no FUSE mount uses: the changes that an
 //! earlier process has left there, and its losses. Nothing uploads those, so the barrier fails.
 
-use std::{
-    fs,
-    path::{Path as LocalPath, PathBuf},
-};
+use std::path::{Path as LocalPath, PathBuf};
 
 use larder_async_trait::async_trait;
-use larder_client::{
-    filesystem::{Barrier, BarrierKind, StrandedChange, UnsavedChanges},
-    waiting::{WaitingFile, WaitingState},
-};
+use larder_client::filesystem::{Barrier, BarrierKind, StrandedChange, UnsavedChanges};
 use larder_core::{Error, Path, Result, unblock};
 
-use super::{losses::Losses, name_record::NAME_RECORD, name_table::NameRecord};
+use super::{
+    losses::Losses,
+    name_record::{NAME_RECORD, files_with_extension},
+    name_table::NameRecord,
+};
 use crate::{
     backlog::StagingBacklog,
     key_directories::staging_directories,
@@ -86,23 +84,6 @@ impl StagingBacklog {
         };
         unblock(run).await
     }
-}
-
-/// Returns the new directories and the removals that have records in a staging directory.
-pub(crate) fn left_names(directory: &LocalPath) -> impl Iterator<Item = WaitingFile> {
-    files_with_extension(directory, NAME_RECORD).filter_map(|file| {
-        let NameRecord { path, time, .. } = NameRecord::read(&file)?;
-        let left = WaitingFile::new(0, Some(time.to_system_time()), WaitingState::Left);
-        Some(WaitingFile { path: Some(path.to_string()), ..left })
-    })
-}
-
-pub(super) fn files_with_extension(
-    directory: &LocalPath,
-    extension: &'static str,
-) -> impl Iterator<Item = PathBuf> + use<> {
-    let files = fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
-    files.filter(move |it| it.extension().is_some_and(|it| it == extension))
 }
 
 fn check_none_left(directories: &[PathBuf], barrier: &Barrier) -> Result<()> {

@@ -16,7 +16,7 @@ use larder_client::filesystem::{Barrier, BarrierKind};
 use larder_core::{Error, Path, Result};
 use parking_lot::Mutex;
 
-use crate::kept::{KeptNote, NOTE, is_kept_file_removed};
+use crate::kept_note::{KeptNote, NOTE, is_kept_file_removed};
 
 /// The file extension of a loss.
 pub(crate) const LOSS: &str = "lost";

@@ -40,8 +40,8 @@ mod synced;
 mod times;
 mod unsaved;
 
-pub(crate) use left::left_names;
 pub(crate) use losses::{LOSS, Losses};
+pub(crate) use name_record::left_names;
 pub use name_table::NameChange;
 pub(crate) use name_table::QueuedNames;
 pub use order::{is_marker, is_table_commit};

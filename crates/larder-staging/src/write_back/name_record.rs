@@ -11,6 +11,7 @@ use futures::stream;
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_client::{
     Caller, Grant,
+    waiting::{WaitingFile, WaitingState},
     write::{Precondition, WriteRequest},
 };
 use larder_core::{Attributes, Error, ErrorKind, Key, Path, Result, UnixMillis, Validator};
@@ -147,4 +148,21 @@ impl Staging {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the new directories and the removals that have records in a staging directory.
+pub(crate) fn left_names(directory: &LocalPath) -> impl Iterator<Item = WaitingFile> {
+    files_with_extension(directory, NAME_RECORD).filter_map(|file| {
+        let NameRecord { path, time, .. } = NameRecord::read(&file)?;
+        let left = WaitingFile::new(0, Some(time.to_system_time()), WaitingState::Left);
+        Some(WaitingFile { path: Some(path.to_string()), ..left })
+    })
+}
+
+pub(super) fn files_with_extension(
+    directory: &LocalPath,
+    extension: &'static str,
+) -> impl Iterator<Item = PathBuf> + use<> {
+    let files = fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
+    files.filter(move |it| it.extension().is_some_and(|it| it == extension))
 }

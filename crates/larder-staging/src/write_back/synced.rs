@@ -2,9 +2,9 @@
 //! Lets an upload queue survive a reboot.
 //!
 //! Staged files are not synced, so after a reboot they may be incomplete. But a server that is told
-//! to stop syncs its queue, and then writes `queue.synced`: a digest of each queued change, with the
-//! length of its data. If the machine goes down before the uploads are done, the next start resumes
-//! the queue.
+//! to stop syncs its queue, and then writes `queue.synced`: a digest of each queued change, with
+//! the length of its data. If the machine goes down before the uploads are done, the next start
+//! resumes the queue.
 //!
 //! A queued file changes only by appends, so an equal digest means equal data. The queue counts
 //! only as a whole, because a removal must not outlive an upload that it has to follow.
@@ -22,7 +22,7 @@ use larder_core::{Result, unblock};
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{left::files_with_extension, name_record::NAME_RECORD};
+use super::name_record::{NAME_RECORD, files_with_extension};
 use crate::{
     backlog::StagingBacklog,
     key_directories::staging_directories,

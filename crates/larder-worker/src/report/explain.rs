@@ -117,8 +117,8 @@ impl Explainer {
         let is_absent = known.state == PathState::Absent;
         match verdict.is_fresh() {
             true if is_absent && mount.bypasses_listing_cache(true) => format!(
-                "fresh: {reason}; the next open on the mount needs no store request, but one over S3 \
-                 or HTTP does"
+                "fresh: {reason}; the next open on the mount needs no store request, but one \
+                 over S3 or HTTP does"
             ),
             true => format!("fresh: {reason}; the next open needs no store request"),
             false => format!("expired: {reason}; the next open queries the store"),

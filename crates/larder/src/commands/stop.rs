@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder stop`: uploads what is queued, ends the server, and waits until it has exited. It fails
-//! afterwards if the state directory has anything that the stores lack, so that no script removes it.
+//! afterwards if the state directory has anything that the stores lack, so that no script removes
+//! it.
 
 use std::{fs, path::Path, time::Duration};
 

@@ -11,7 +11,7 @@ use larder_worker::Worker;
 
 /// Shared handles to the server's core components.
 #[derive(Clone)]
-pub(super) struct ServerComponents {
+pub(crate) struct ServerComponents {
     pub(super) admin: larder_http::AdminSlot,
     pub(super) worker: Arc<Worker>,
     pub(super) filesystem: Arc<Filesystem>,

@@ -92,8 +92,7 @@ impl FrontEnds {
         let http = takeover.http_front_end(config)?.with_tls(tls.http.clone());
         let (credentials, cluster_credentials) = write_credentials_files(state, secret)?;
         let own: Vec<_> = [&credentials].into_iter().chain(&cluster_credentials).cloned().collect();
-        let s3 = takeover.s3_listener(config)?;
-        let s3 = s3_front_end(config, (s3, &tls), &own, &components)?;
+        let s3 = s3_front_end(config, (takeover.s3_listener(config)?, &tls), &own, &components)?;
         publish_endpoints(&components, &tls, &s3, &http);
         let restarter =
             Restarter::new(&takeover, effective, [s3.local_addr(), http.address()], own);
@@ -108,8 +107,8 @@ impl FrontEnds {
         let fuse = mount_fuse(config, settings, &components, waiting.clone(), takeover).await?;
         write_back.barriers.on_mounted(&components);
         let control = control.with_volumes(volumes(config, &components, fuse.as_ref())?);
-        let hook = restarter.into_hook(fuse.as_ref().map(KeptMount::continuity));
-        let control = control.with_restart(hook);
+        let control =
+            control.with_restart(restarter.into_hook(fuse.as_ref().map(KeptMount::continuity)));
         let s3_handover = s3.handover();
         let addresses = addresses(&tls, &s3, &http, &control, fuse.as_ref());
         let waiting = components.purge_targets.waiting.get_or_init(|| waiting);

@@ -16,7 +16,7 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The barriers of a running server.
 #[derive(Debug)]
-pub(in crate::up) struct Barriers {
+pub(crate) struct Barriers {
     filesystem: Arc<Filesystem>,
     backlog: Arc<StagingBacklog>,
 }
@@ -39,7 +39,7 @@ impl Barriers {
 
     /// Makes barriers cover the staging directories that have got no mount, and answers those of
     /// the other nodes. Call this once everything is mounted.
-    pub(in crate::up) fn on_mounted(&self, components: &ServerComponents) {
+    pub(crate) fn on_mounted(&self, components: &ServerComponents) {
         self.filesystem.add_unsaved(&(Arc::clone(&self.backlog) as _));
         if let Some(exchange) = components.locks.queue_exchange() {
             exchange.begin_answering(&self.filesystem);
@@ -48,7 +48,7 @@ impl Barriers {
 
     /// Waits for the queued uploads. The machine may go down before they are done, so the queues
     /// are written to the disk meanwhile.
-    pub(in crate::up) async fn pass_last(&self) -> Result<()> {
+    pub(crate) async fn pass_last(&self) -> Result<()> {
         let keep_synced = async {
             loop {
                 self.sync_queues().await;

@@ -37,7 +37,7 @@ pub(super) fn start(exchange: &Arc<QueueExchange>, state: &StateDirectory, clock
                 let exchange = Arc::clone(&exchange);
                 let file = file.clone();
                 if let Ok(Err(error)) = unblock(move || write(&file, &exchange)).await {
-                    tracing::warn!(%error, "failed to record where other nodes have queued changes");
+                    tracing::warn!(%error, "failed to record the queues of other nodes");
                 }
                 clock.sleep(WRITE_PAUSE).await;
             }
