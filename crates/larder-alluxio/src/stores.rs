@@ -39,7 +39,8 @@ pub(crate) fn translate(ufs: &str, scope: &Scope<'_>) -> Result<Option<Store>> {
         "oss" | "obs" | "cos" | "cosn" => return s3_compatible(&scheme, rest, scope),
         "gs" => google(unchanged(), scope)?,
         "abfs" | "abfss" | "wasb" | "wasbs" => azure(rest, scope),
-        "hdfs" | "webhdfs" | "swebhdfs" => unchanged().with_warning(
+        "hdfs" => hdfs(rest),
+        "webhdfs" | "swebhdfs" => unchanged().with_warning(
             "set HADOOP_CONF_DIR for Larder, and HADOOP_USER_NAME or Kerberos credentials",
         ),
         "http" | "https" => Store { is_read_only: true, ..unchanged() }
@@ -84,6 +85,17 @@ fn s3(location: &str, scope: &Scope<'_>) -> Result<Store> {
     store.set("write_headers", is_encrypted.then(|| Table::from_iter([header])));
     store.credentials = key_pair(scope, "s3a.accessKeyId", "s3a.secretKey");
     Ok(store)
+}
+
+/// Alluxio's properties do not name the WebHDFS endpoint, so this assumes Hadoop's default port.
+fn hdfs(location: &str) -> Store {
+    let mut store = Store::new(format!("hdfs://{location}"));
+    let host = location.split([':', '/']).next().filter(|it| !it.is_empty());
+    store.set("endpoint", Some(format!("http://{}:9870", host.unwrap_or("localhost"))));
+    store.with_warning(
+        "set HADOOP_CONF_DIR for Larder, and HADOOP_USER_NAME or Kerberos credentials; check that \
+         endpoint names the WebHDFS port of each NameNode",
+    )
 }
 
 /// Returns the region in a host name such as `s3.eu-west-1.amazonaws.com`.

@@ -176,7 +176,8 @@ fn each_kind_of_store_gets_its_settings() {
     assert!(imported.mount_values("uri")[3].starts_with("abfss://box@acme."));
     assert_eq!(
         imported.mount_values("endpoint").join(" "),
-        "https://s3.eu-west-1.amazonaws.com http://minio:9000 https://cos.ap-1.myqcloud.com - -"
+        "https://s3.eu-west-1.amazonaws.com http://minio:9000 https://cos.ap-1.myqcloud.com - \
+         http://namenode:9870"
     );
     assert_eq!(imported.mount_values("region"), ["eu-west-1", "r1", "ap-1", "-", "-"]);
     assert_eq!(imported.mount_values("addressing"), ["-", "path", "virtual", "-", "-"]);
