@@ -10,7 +10,7 @@ repository() { sed -n 's/^repository = "\(.*\)"$/\1/p' Cargo.toml; }
 
 # Cargo, new enough.
 have_rust() {
-    local wanted=1.95 found
+    local wanted=1.100 found
     found=$(cargo --version 2>/dev/null | cut -d' ' -f2) || true
     [ -n "$found" ] && printf '%s\n' "$wanted" "${found%%-*}" | sort -CV && return 0
     complain "Larder needs Rust $wanted or newer (found: ${found:-none}); get it with: curl -sSf https://sh.rustup.rs | sh"
@@ -42,17 +42,32 @@ have_cross_compiler() {
     have_packages "gcc-$machine-linux-gnu" "libc6-dev-$1-cross" qemu-user
 }
 
-# have_python NAME: .tools/NAME as tests/system/requirements/NAME.txt says; made anew when that changes.
+# have_interpreter VERSION: .tools/bin/pythonVERSION, from PATH or else from conda-forge.
+have_interpreter() {
+    local found
+    [ ! -x ".tools/bin/python$1" ] || return 0
+    mkdir -p .tools/bin
+    if found=$("python$1" -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null); then
+        ln -sfn "$found" ".tools/bin/python$1"
+    else
+        have_server "python$1" "python=$1"
+    fi
+}
+
+# have_python NAME [VERSION]: .tools/NAME as tests/system/requirements/NAME.txt says, with the Python
+# of .python-version; made anew when either changes. VERSION 3 is the system's Python.
 have_python() {
-    local place=.tools/$1 wish=tests/system/requirements/$1.txt python=/usr/bin/python3
-    cmp -s "$wish" "$place/requirements.txt" && [ -x "$place/bin/python" ] && return 0
+    local place=.tools/$1 wish=tests/system/requirements/$1.txt version=${2:-$(<.python-version)}
+    local python=/usr/bin/python3 stamp
+    stamp=$(echo "# Python $version" && cat "$wish")
+    [ "$stamp" = "$(cat "$place/requirements.txt" 2>/dev/null)" ] && [ -x "$place/bin/python" ] && return 0
+    [ "$version" = 3 ] || { have_interpreter "$version" && python=$(readlink -f ".tools/bin/python$version"); } || return 1
     echo "making the Python environment $place (once)"
-    [ -x "$python" ] || python=python3
     rm -rf "$place"
     mkdir -p .tools
     "$python" -m venv "$place" \
         && timeout 900 "$place/bin/python" -m pip install -q --disable-pip-version-check -r "$wish" \
-        && cp "$wish" "$place/requirements.txt" \
+        && echo "$stamp" >"$place/requirements.txt" \
         || complain "the Python packages of $wish could not be installed"
 }
 
@@ -62,7 +77,7 @@ conda_install() {
     local installer=(.tools/conda/bin/python xtask/conda_install.py "$prefix")
     conda=$(type -P micromamba mamba conda | head -n 1; true)
     if [ -n "$conda" ]; then installer=("$conda" create -q -y -p "$prefix" --override-channels -c conda-forge)
-    else have_python conda || return 1
+    else have_python conda 3 || return 1
     fi
     echo "installing $* from conda-forge (once)"
     rm -rf "$prefix"
@@ -86,7 +101,7 @@ have_model() {
 # Hadoop that the jar supports, with its Spark and table formats; and HDFS.
 have_hadoop() {
     have_python hadoop && have_jars hadoop hadoop/s3a && have_jars hadoop-3.3 hadoop-3.3 && have_jars hdfs hdfs \
-        && have_python spark-3.5
+        && have_python spark-3.5 3.11
 }
 
 # Maven and a JDK, from PATH or else Debian's.

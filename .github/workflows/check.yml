@@ -31,5 +31,5 @@ jobs:
         # They need FUSE, loop devices, namespaces, cgroups, and a /tmp that is no overlay.
         run: |
           docker run --rm --init --privileged --cgroupns host -v /dev:/dev -v /tmp -v "$PWD:/larder" -w /larder \
-            rust:1.95-bookworm sh -ec "rustup component add rustfmt clippy
+            rust:1.100-bookworm sh -ec "rustup component add rustfmt clippy
               git config --global --add safe.directory /larder; .ci/run $ARGUMENTS"

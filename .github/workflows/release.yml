@@ -25,7 +25,7 @@ jobs:
     # arm64 is cross-compiled, as in `./check --full`.
     runs-on: ubuntu-24.04
     # With a newer C library, the packages would not run on RHEL 9.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6

@@ -10,10 +10,9 @@ Each sample is a file of 16 x 16 gray pixels, in the directory of its class.
 import argparse
 
 import fsspec
+import larder
 import torch
 from torch.utils.data import DataLoader
-
-import larder
 
 SIDE, BATCH_SIZE, CHECKPOINT_STEPS = 16, 32, 10
 

@@ -9,6 +9,7 @@ use http::{HeaderValue, Method, Request, header, request::Parts};
 use larder_core::ByteRange;
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::{Context, SignRequest as _};
+use reqsign_crypto_rustcrypto::RustCryptoProvider;
 
 /// The region that requests are signed for.
 pub const REGION: &str = "us-east-1";
@@ -145,7 +146,9 @@ impl Signer {
             ..Credential::default()
         };
         let signer = RequestSigner::new("s3", REGION);
-        let signed = signer.sign_request(&Context::new(), head, Some(&key), valid).now_or_never();
+        let signed = signer
+            .sign_request(&Context::new().with_crypto(RustCryptoProvider), head, Some(&key), valid)
+            .now_or_never();
         Ok(signed.context("signing with static credentials should not block")??)
     }
 }

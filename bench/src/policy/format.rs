@@ -64,7 +64,7 @@ fn oracle_general(name: &str, mut input: impl Read) -> Result<Trace> {
     if bytes.len() % RECORD != 0 {
         bail!("the length of {name} is not a multiple of the record size, {RECORD} bytes");
     }
-    let requests = bytes.chunks_exact(RECORD).map(|record| Request {
+    let requests = bytes.as_chunks::<RECORD>().0.iter().map(|record| Request {
         name: u64::from_le_bytes(record[4..12].try_into().expect("eight bytes")),
         size: u64::from(u32::from_le_bytes(record[12..16].try_into().expect("four bytes"))),
     });

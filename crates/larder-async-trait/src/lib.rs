@@ -12,7 +12,8 @@ use proc_macro::TokenStream;
 use quote::{ToTokens, format_ident, quote};
 use syn::{
     Block, FnArg, ImplItemFn, Item, Lifetime, ParenthesizedGenericArguments, Pat, Receiver,
-    ReturnType, Signature, TraitItemFn, TypeReference, parse_macro_input, parse_quote,
+    ReceiverKind, ReturnType, Signature, TraitItemFn, TypeReference, parse_macro_input,
+    parse_quote,
     visit_mut::{self, VisitMut},
 };
 
@@ -89,7 +90,7 @@ impl ElidedLifetimes {
 
 impl VisitMut for ElidedLifetimes {
     fn visit_receiver_mut(&mut self, receiver: &mut Receiver) {
-        if let Some((_, lifetime @ None)) = &mut receiver.reference {
+        if let ReceiverKind::Reference(_, lifetime @ None, _) = &mut receiver.kind {
             *lifetime = Some(self.name());
         }
         visit_mut::visit_receiver_mut(self, receiver);

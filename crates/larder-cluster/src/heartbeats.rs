@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     async fn rounds(&self, about: impl Fn() -> NodeInfo + Send) {
-        for round in 0_u64.. {
+        for round in 0..=u64::MAX {
             let about = about();
             self.members_mut().update_about(about);
             if self.watchdog.is_healthy(self.settings.clock.elapsed()) {

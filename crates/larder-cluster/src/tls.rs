@@ -10,7 +10,7 @@ use rustls::{
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{
         CryptoProvider, WebPkiSupportedAlgorithms,
-        ring::{cipher_suite::TLS13_AES_128_GCM_SHA256, default_provider, sign::any_eddsa_type},
+        ring::{cipher_suite::TLS13_AES_128_GCM_SHA256, sign::any_eddsa_type},
         verify_tls13_signature_with_raw_key,
     },
     pki_types::{
@@ -48,7 +48,9 @@ impl ClusterTls {
             public.ok_or_else(|| Error::internal("the derived TLS key has no public key"))?;
         // On processors with AES instructions, this is the cheapest suite of TLS 1.3.
         let cipher_suites = vec![TLS13_AES_128_GCM_SHA256];
-        let provider = Arc::new(CryptoProvider { cipher_suites, ..default_provider() });
+        #[expect(deprecated, reason = "the provider with post-quantum key exchange needs cmake")]
+        let ring = rustls::crypto::ring::default_provider();
+        let provider = Arc::new(CryptoProvider { cipher_suites, ..ring });
         let certified = CertifiedKey::new(vec![CertificateDer::from(public.to_vec())], signing);
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])

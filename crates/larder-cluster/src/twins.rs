@@ -155,7 +155,7 @@ impl Membership {
         let reachable = self.twins.iter().filter(|(_, twin)| !twin.is_away);
         let gossip = reachable.flat_map(|(address, twin)| {
             let primary = match self.peers.get(&twin.id) {
-                Some(peer) => Some(&peer.member).filter(|_| !peer.is_away),
+                Some(peer) => (!peer.is_away).then_some(&peer.member),
                 None => Some(&self.me).filter(|me| me.id == twin.id),
             };
             let addresses =

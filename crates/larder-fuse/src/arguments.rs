@@ -3,22 +3,59 @@
 
 use std::{ffi::OsStr, time::SystemTime};
 
-use fuser::{INodeNo, Request, TimeOrNow};
-use larder_vfs::EntryName;
+use fuser::{FileHandle, FileType, INodeNo, Mode, Request, SetAttr, TimeOrNow};
+use larder_vfs::{AttributeChanges, EntryName, InodeKind};
+
+/// The user and group of a request on an id-mapped mount, where the kernel names neither.
+const UNKNOWN_ID: u32 = u32::MAX;
 
 pub(crate) fn request(req: &Request) -> larder_vfs::Request {
-    let id = larder_vfs::RequestId(req.unique().0);
-    larder_vfs::Request { thread: req.pid(), user: req.uid(), group: req.gid(), id }
+    larder_vfs::Request {
+        thread: req.pid(),
+        user: req.uid().unwrap_or(UNKNOWN_ID),
+        group: req.gid().unwrap_or(UNKNOWN_ID),
+        id: larder_vfs::RequestId(req.request_id().0),
+    }
 }
 
 pub(crate) fn entry(parent: INodeNo, name: &OsStr) -> EntryName {
     EntryName { parent: parent.0, name: name.to_owned() }
 }
 
-pub(crate) fn permissions(mode: u32) -> u16 {
-    u16::try_from(mode & 0o7777).expect("twelve bits fit in u16")
+pub(crate) fn permissions(mode: Mode, umask: Mode) -> u16 {
+    (mode - umask).bits()
 }
 
-pub(crate) fn time_or(time: TimeOrNow, now: SystemTime) -> SystemTime {
+pub(crate) fn inode_kind(kind: FileType) -> InodeKind {
+    match kind {
+        FileType::RegularFile => InodeKind::File,
+        FileType::Directory => InodeKind::Directory,
+        FileType::Symlink => InodeKind::Symlink,
+        FileType::NamedPipe => InodeKind::Pipe,
+        FileType::Socket => InodeKind::Socket,
+        FileType::CharDevice => InodeKind::CharacterDevice,
+        FileType::BlockDevice => InodeKind::BlockDevice,
+    }
+}
+
+pub(crate) fn attribute_changes(
+    changes: &SetAttr,
+    handle: Option<FileHandle>,
+    now: SystemTime,
+) -> AttributeChanges {
+    let modified = changes.mtime.map(|it| time_or(it, now));
+    AttributeChanges {
+        length: changes.size,
+        handle: handle.map(|it| it.0),
+        permissions: changes.mode.map(|it| it.bits()),
+        uid: changes.uid,
+        gid: changes.gid,
+        modified,
+        // rsync sends "now" with every modification time, and that is not worth storing.
+        accessed: changes.atime.map(|it| time_or(it, modified.unwrap_or(now))),
+    }
+}
+
+fn time_or(time: TimeOrNow, now: SystemTime) -> SystemTime {
     if let TimeOrNow::SpecificTime(time) = time { time } else { now }
 }

@@ -222,7 +222,7 @@ impl FuseFrontEnd {
         let server = builder.build((&mount.device, &mount.line), journal, Some(record))?;
         let session = IdleSession::negotiate(server.clone(), builder.settings, &record.init);
         let session = session.map_err(session_error)?;
-        if session.init_reply != record.init_reply {
+        if !negotiate::is_same_agreement(&session.init_reply, &record.init_reply) {
             return Err(Error::unsupported("it has other FUSE capabilities, such as passthrough"));
         }
         let recovery = server.vfs.adopt(records)?;

@@ -25,6 +25,8 @@ const BACKGROUND_MAX: u16 = 4096;
 pub(crate) const SHARING: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA
     .union(InitFlags::FUSE_POSIX_LOCKS)
     .union(InitFlags::FUSE_FLOCK_LOCKS);
+/// Where the protocol version ends in the reply.
+const VERSION_END: usize = 16 + 8;
 /// The offset of `flags` in the reply: after `struct fuse_out_header` and three 32-bit fields.
 const FLAGS_OFFSET: usize = 16 + 12;
 
@@ -32,6 +34,12 @@ const FLAGS_OFFSET: usize = 16 + 12;
 pub(crate) fn has_sharing(reply: &[u8]) -> bool {
     let flags = reply.get(FLAGS_OFFSET..).and_then(<[u8]>::first_chunk).copied();
     InitFlags::from_bits_retain(flags.map_or(0, u32::from_ne_bytes).into()).contains(SHARING)
+}
+
+/// Returns whether two replies to `FUSE_INIT` ask for the same capabilities and limits. The minor
+/// version may differ: all that a later one adds is a capability.
+pub(crate) fn is_same_agreement(one: &[u8], other: &[u8]) -> bool {
+    one.get(VERSION_END..) == other.get(VERSION_END..)
 }
 
 pub(crate) fn configure(
@@ -43,6 +51,8 @@ pub(crate) fn configure(
     if config.add_capabilities(required).is_err() {
         return Err(io::Error::other("id mappings require Linux 6.12 or later"));
     }
+    // No extended attribute can be set.
+    config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
     // `max_write` also limits the number of pages per read.
     let length = u32::try_from(READ_MAX).expect("READ_MAX fits in u32");
     let _ = config.set_max_write(length);

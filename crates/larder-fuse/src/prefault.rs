@@ -10,17 +10,17 @@
 
 use std::{io, os::unix::net::UnixDatagram, ptr, time::Duration};
 
-use fuser::Request;
+use fuser::Forget;
 use parking_lot::{Condvar, Mutex};
 use rustix::{process::Pid, thread::gettid};
 
 use crate::buffer::READ_MAX;
 
-/// The inode number in the made-up request, a `FUSE_FORGET`. The kernel never uses it.
+/// The inode number in the made-up request, a `FUSE_BATCH_FORGET`. The kernel never uses it.
 pub(crate) const PREFAULT_INODE: u64 = 0;
-const FUSE_FORGET: u32 = 2;
-/// The size of `struct fuse_in_header` and `struct fuse_forget_in`.
-const FORGET_BYTES: u32 = 48;
+const FUSE_BATCH_FORGET: u32 = 42;
+/// The size of `struct fuse_in_header`, `fuse_batch_forget_in` and one `fuse_forget_one`.
+const FORGET_BYTES: u32 = 40 + 8 + 16;
 /// How long the threads may take to start.
 const START_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -43,7 +43,8 @@ impl Prefault {
         threads: usize,
         connect: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<Vec<Pid>> {
-        let request = [&FORGET_BYTES.to_ne_bytes()[..], &FUSE_FORGET.to_ne_bytes(), &[0; 40]];
+        let header = [FORGET_BYTES, FUSE_BATCH_FORGET].map(u32::to_ne_bytes).concat();
+        let request = [&header[..], &[0; 32], &1_u32.to_ne_bytes(), &[0; 4 + 16]];
         socket.set_write_timeout(Some(START_WAIT_MAX))?;
         (0..threads).try_for_each(|_| socket.send(&request.concat()).map(drop))?;
         let mut held = self.held.lock();
@@ -55,8 +56,8 @@ impl Prefault {
         connected.map(|()| self.threads.lock().clone())
     }
 
-    /// Handles the made-up `request`, which lies at the start of the calling thread's buffer.
-    pub(crate) fn arrive(&self, request: &Request) {
+    /// Handles the made-up `request`, which lies in the first page of the calling thread's buffer.
+    pub(crate) fn arrive(&self, request: &Forget) {
         let page = rustix::param::page_size();
         let start = ptr::from_ref(request).cast_mut().map_addr(|address| address / page * page);
         #[expect(unsafe_code, reason = "there is no safe wrapper for madvise")]

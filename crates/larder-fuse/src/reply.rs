@@ -127,7 +127,7 @@ pub(crate) fn reply_directory_plus(
         Ok(page) => {
             page.fill_with_lookups(|name, next, entry| {
                 let attr = file_attr(&entry.stat);
-                reply.add(attr.ino, next, name, &entry.ttl, &attr, Generation(0))
+                reply.add(next, name, &entry.ttl, &attr, Generation(0))
             });
             reply.ok();
         }

@@ -1,29 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 //! FUSE request handlers, one per operation. Each parses the request, passes a call of the file
-//! system to the executor and replies with the result.
+//! system to the executor and replies with the result. Other operations get `ENOSYS`, after which
+//! the kernel uses its generic code for `lseek`, `copy_file_range` and `statx`.
 
-use std::{
-    ffi::OsStr,
-    io,
-    path::Path,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{ffi::OsStr, io, path::Path, sync::Arc, time::Duration};
 
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate,
+    AccessFlags, Errno, FileHandle, FileType, Filesystem, FopenFlags, Forget, INodeNo, IoctlFlags,
+    KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
     ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, WriteFlags,
+    XattrFlags,
 };
-use larder_vfs::{AttributeChanges, InodeKind, ReadArgs, WriteArgs, XATTR_PREFIX};
+use larder_vfs::{InodeKind, ReadArgs, WriteArgs, XATTR_PREFIX};
 use rustix::fs::{Access, FallocateFlags, OFlags};
 
 use crate::{
-    arguments::{entry, permissions, request, time_or},
+    arguments::{attribute_changes, entry, inode_kind, permissions, request},
     data::is_buffered,
     executor::{FuseOperation, METADATA_TIMEOUT},
-    locks::LockArgs,
+    locks::{LockArgs, LockRange},
     negotiate,
     prefault::PREFAULT_INODE,
     reply::{
@@ -47,10 +43,14 @@ impl Filesystem for FuseServer {
         self.executor.run(FuseOperation("lookup").by(request), limit, work, reply_entry(reply));
     }
 
-    fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
-        match ino.0 {
-            PREFAULT_INODE => self.prefault.arrive(req),
-            number => self.vfs.forget(number, nlookup),
+    fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
+        self.vfs.forget(ino.0, nlookup);
+    }
+
+    fn batch_forget(&self, _req: &Request, nodes: &[Forget]) {
+        match nodes {
+            [only] if only.ino().0 == PREFAULT_INODE => self.prefault.arrive(only),
+            _ => nodes.iter().for_each(|it| self.vfs.forget(it.ino().0, it.nlookup())),
         }
     }
 
@@ -66,7 +66,7 @@ impl Filesystem for FuseServer {
         self.executor.run(call, METADATA_TIMEOUT, work, reply_stat(reply));
     }
 
-    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let (vfs, request) = self.begin(req);
         let executor = Arc::clone(&self.executor);
         let flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
@@ -135,11 +135,11 @@ impl Filesystem for FuseServer {
         owner: LockOwner,
         start: u64,
         last: u64,
-        kind: i32,
-        pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
-        self.test_lock(req, LockArgs { ino, fh, owner, start, last, kind, pid }, reply);
+        let range = LockRange::Bytes { start, last };
+        self.test_lock(req, LockArgs { ino, fh, owner, range, kind, pid: 0 }, reply);
     }
 
     fn setlk(
@@ -150,12 +150,28 @@ impl Filesystem for FuseServer {
         owner: LockOwner,
         start: u64,
         last: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        self.set_lock(req, LockArgs { ino, fh, owner, start, last, kind, pid }, waits, reply);
+        let range = LockRange::Bytes { start, last };
+        self.set_lock(req, LockArgs { ino, fh, owner, range, kind, pid }, waits, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        kind: LockType,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let range = LockRange::Flock;
+        self.set_lock(req, LockArgs { ino, fh, owner, range, kind, pid }, waits, reply);
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -256,11 +272,6 @@ impl Filesystem for FuseServer {
         });
     }
 
-    /// Replies `ENOSYS`, so that the kernel handles `SEEK_DATA` and `SEEK_HOLE` itself from now on.
-    fn lseek(&self, _: &Request, _: INodeNo, _: FileHandle, _: i64, _: i32, reply: ReplyLseek) {
-        reply.error(Errno::ENOSYS);
-    }
-
     // Language runtimes send an ioctl for each file they open, to check whether it is a terminal.
     fn ioctl(
         &self,
@@ -280,26 +291,12 @@ impl Filesystem for FuseServer {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        length: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        _kills_set_id: bool,
         reply: ReplyAttr,
     ) {
-        let modified = mtime.map(|it| time_or(it, self.vfs.now()));
-        // rsync sends "now" with every modification time, and that is not worth storing.
-        let accessed = atime.map(|it| time_or(it, modified.unwrap_or(self.vfs.now())));
-        let permissions = mode.map(permissions);
-        let handle = fh.map(|fh| fh.0);
-        let wanted = AttributeChanges { length, handle, permissions, uid, gid, modified, accessed };
+        let wanted = attribute_changes(&changes, fh, self.vfs.now());
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.set_attributes(request, ino.0, wanted).await };
         self.executor.run_mutation(FuseOperation("setattr").by(request), work, reply_stat(reply));
@@ -310,15 +307,18 @@ impl Filesystem for FuseServer {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let (vfs, request) = self.begin(req);
+        let (vfs, request) = self.begin_creation(req, owner);
         let name = entry(parent, name);
-        let kind = InodeKind::of_node(mode);
-        let mode = permissions(mode & !umask);
+        let kind = inode_kind(kind);
+        let mode = permissions(mode, umask);
         let work = async move {
             match kind {
                 InodeKind::File => vfs.make_file(request, &name, mode).await,
@@ -333,14 +333,16 @@ impl Filesystem for FuseServer {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let (vfs, request) = self.begin(req);
+        let (vfs, request) = self.begin_creation(req, owner);
         let name = entry(parent, name);
         let work =
-            async move { vfs.make_directory(request, &name, permissions(mode & !umask)).await };
+            async move { vfs.make_directory(request, &name, permissions(mode, umask)).await };
         self.executor.run_mutation(FuseOperation("mkdir").by(request), work, reply_entry(reply));
     }
 
@@ -364,10 +366,12 @@ impl Filesystem for FuseServer {
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let target = target.into();
-        let (vfs, request) = self.begin(req);
+        let (vfs, request) = self.begin_creation(req, owner);
         let name = entry(parent, name);
         let work = async move { vfs.symlink(request, &name, target).await };
         self.executor.run_mutation(FuseOperation("symlink").by(request), work, reply_entry(reply));
@@ -388,6 +392,7 @@ impl Filesystem for FuseServer {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _whiteout_owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
@@ -424,15 +429,18 @@ impl Filesystem for FuseServer {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
+        _kills_set_id: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let (vfs, request) = self.begin(req);
+        let (vfs, request) = self.begin_creation(req, owner);
         let name = entry(parent, name);
-        let mode = permissions(mode & !umask);
-        let flags = OFlags::from_bits_retain(flags.cast_unsigned());
+        let mode = permissions(mode, umask);
+        let flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let work = async move { vfs.create(request, &name, mode, flags).await };
         let call = FuseOperation("create").by(request);
         let vfs = Arc::clone(&self.vfs);
@@ -452,33 +460,15 @@ impl Filesystem for FuseServer {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let range = offset..offset.saturating_add(length);
-        let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let flags = FallocateFlags::from_bits_retain(mode.bits().cast_unsigned());
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.allocate(request, fh.0, range, flags).await };
         let call = FuseOperation("fallocate").by(request);
         self.executor.run_mutation(call, work, reply_empty(reply));
-    }
-
-    /// Replies `ENOSYS`, so that the kernel falls back to its generic copy for this and later
-    /// calls.
-    fn copy_file_range(
-        &self,
-        _req: &Request,
-        _ino_in: INodeNo,
-        _fh_in: FileHandle,
-        _offset_in: u64,
-        _ino_out: INodeNo,
-        _fh_out: FileHandle,
-        _offset_out: u64,
-        _len: u64,
-        _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
-    ) {
-        reply.error(Errno::ENOSYS);
     }
 
     fn setxattr(
@@ -487,8 +477,9 @@ impl Filesystem for FuseServer {
         _ino: INodeNo,
         _name: &OsStr,
         _value: &[u8],
-        _flags: i32,
+        _flags: XattrFlags,
         _position: u32,
+        _kills_set_gid: bool,
         reply: ReplyEmpty,
     ) {
         reply.error(Errno::EOPNOTSUPP);

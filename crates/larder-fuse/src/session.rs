@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use fuser::{Config, InitFlags, Notifier, Session, SessionACL};
+use fuser::{Config, InitFlags, MountOption, Notifier, Session, SessionACL};
 use parking_lot::Mutex;
 use rustix::{io::Errno, process::Pid};
 
@@ -67,6 +67,10 @@ impl IdleSession {
         let threads = settings.threads.get().into();
         let prefault = Arc::clone(&server.prefault);
         config.n_threads = Some(threads);
+        if settings.is_id_mappable {
+            // The library accepts id mappings only if it knows that the kernel checks permissions.
+            config.mount_options.push(MountOption::DefaultPermissions);
+        }
         let acl = if settings.allow_other { SessionACL::All } else { SessionACL::Owner };
         let (kernel, library) = UnixDatagram::pair()?;
         kernel.send(init)?;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use fuser::{InitFlags, Request};
+use fuser::{InitFlags, Owner, Request};
 use larder_vfs::Vfs;
 use tokio::sync::Semaphore;
 
@@ -31,5 +31,15 @@ impl FuseServer {
     /// Returns what the work of a request needs to own.
     pub(crate) fn begin(&self, req: &Request) -> (Arc<Vfs>, larder_vfs::Request) {
         (Arc::clone(&self.vfs), request(req))
+    }
+
+    /// As [`FuseServer::begin`], for a request that creates an inode of `owner`.
+    pub(crate) fn begin_creation(
+        &self,
+        req: &Request,
+        owner: Owner,
+    ) -> (Arc<Vfs>, larder_vfs::Request) {
+        let request = larder_vfs::Request { user: owner.uid, group: owner.gid, ..request(req) };
+        (Arc::clone(&self.vfs), request)
     }
 }

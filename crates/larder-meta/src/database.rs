@@ -7,12 +7,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     fs::OpenOptions,
     ops::{Bound, ControlFlow},
     path::Path,
 };
 
-use heed::{Env, MdbError, RoTxn, RwTxn, types::Bytes};
+use heed::{CommitOrAbort, Env, MdbError, RoTxn, RwTxn, types::Bytes};
 use larder_core::{Error, MountName};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
@@ -31,7 +32,7 @@ const RESERVE_DIVISOR: u64 = 8;
 const FORMAT_KEY: &[u8] = b"format";
 const CLEAN_KEY: &[u8] = b"clean";
 
-pub(crate) type Tree = heed::Database<Bytes, Bytes>;
+pub(crate) type Tree = heed::Database<'static, Bytes, Bytes>;
 
 /// An LMDB environment and its trees.
 #[derive(Debug)]
@@ -40,6 +41,27 @@ pub(crate) struct LmdbTrees {
     pub(crate) statuses: Tree,
     pub(crate) residency: Tree,
     pub(crate) about: Tree,
+}
+
+impl LmdbTrees {
+    /// Opens the trees of `env`, and creates those that are missing, if `check` accepts the
+    /// format of a file that is in use.
+    pub(crate) fn create<E: From<heed::Error>>(
+        env: Env,
+        check: impl FnOnce(Option<&[u8]>) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
+            let about = opener.create_database::<Bytes, Bytes>(txn, Some("about"))?;
+            if !about.is_empty(txn)? {
+                check(about.get(txn, FORMAT_KEY)?)?;
+            }
+            let statuses = opener.create_database(txn, Some("statuses"))?;
+            let residency = opener.create_database(txn, Some("residency"))?;
+            Ok::<_, E>(CommitOrAbort::<_, Infallible>::Commit([about, statuses, residency]))
+        });
+        let CommitOrAbort::Commit([about, statuses, residency]) = created?;
+        Ok(Self { env, statuses, residency, about })
+    }
 }
 
 /// The keys modified while the file is being rewritten.
@@ -89,14 +111,9 @@ impl Database {
         let env = environment::open(directory.path(), map_bytes, ahead)?;
         extend_if_truncated(&env, &directory.data())?;
         env.clear_stale_readers()?;
+        let LmdbTrees { env, statuses, residency, about } = LmdbTrees::create(env, check_format)?;
         let mut txn = env.write_txn()?;
-        let about: Tree = env.create_database(&mut txn, Some("about"))?;
         let fresh = about.is_empty(&txn)?;
-        if !fresh {
-            check_format(about.get(&txn, FORMAT_KEY)?)?;
-        }
-        let statuses: Tree = env.create_database(&mut txn, Some("statuses"))?;
-        let residency: Tree = env.create_database(&mut txn, Some("residency"))?;
         for tree in [statuses, residency] {
             // Read the first and last record of each tree, to detect corruption near the root at
             // startup.
@@ -334,7 +351,7 @@ fn check_format(record: Option<&[u8]>) -> Result<(), OpenError> {
 /// corruption.
 fn extend_if_truncated(env: &Env, data: &Path) -> heed::Result<()> {
     let pages = env.info().last_page_number as u64 + 1;
-    let needed = pages * u64::from(env.stat().page_size);
+    let needed = pages * u64::from(env.unnamed_database_stat().page_size);
     let file = OpenOptions::new().write(true).open(data)?;
     if file.metadata()?.len() < needed {
         file.set_len(needed)?;

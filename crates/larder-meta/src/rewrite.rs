@@ -42,12 +42,7 @@ impl Database {
     fn replace_from(&self, temporary: &Path, directory: &MetaDirectory) -> heed::Result<()> {
         let map_bytes = self.trees().env.info().map_size;
         let env = environment::open(temporary, map_bytes, read_ahead(directory.data_bytes()))?;
-        let mut txn = env.write_txn()?;
-        let about = env.create_database(&mut txn, Some("about"))?;
-        let statuses = env.create_database(&mut txn, Some("statuses"))?;
-        let residency = env.create_database(&mut txn, Some("residency"))?;
-        txn.commit()?;
-        let mut new = LmdbTrees { env, statuses, residency, about };
+        let mut new = LmdbTrees::create::<heed::Error>(env, |_| Ok(()))?;
         for table in [MetaTable::Statuses, MetaTable::Residency] {
             let mut start = Some(Bound::Unbounded);
             while let Some(from) = start {

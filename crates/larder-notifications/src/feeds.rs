@@ -69,7 +69,6 @@ impl Feeds {
     }
 
     /// Polls all queues, and never returns.
-    #[must_use]
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let queues = self.feeds.iter().filter_map(|feed| match &feed.source {

@@ -119,8 +119,8 @@ impl PageSet {
     /// Returns the first page at or after `from` whose membership equals `is_member`.
     fn next(&self, from: u32, is_member: bool) -> Option<u32> {
         let mut mask = !low_mask(from % 64);
-        for word in from as usize / 64..WORDS {
-            let bits = if is_member { self.0[word] } else { !self.0[word] } & mask;
+        for (word, &members) in self.0.iter().enumerate().skip(from as usize / 64) {
+            let bits = if is_member { members } else { !members } & mask;
             if bits != 0 {
                 return Some(word as u32 * 64 + bits.trailing_zeros());
             }
@@ -151,7 +151,7 @@ impl PageSet {
 
     pub(crate) fn to_bytes(self) -> [u8; Self::ENCODED] {
         let mut bytes = [0; Self::ENCODED];
-        for (chunk, word) in bytes.chunks_exact_mut(8).zip(self.0) {
+        for (chunk, word) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.0) {
             chunk.copy_from_slice(&word.to_le_bytes());
         }
         bytes
@@ -159,8 +159,8 @@ impl PageSet {
 
     pub(crate) fn from_bytes(bytes: &[u8; Self::ENCODED]) -> Self {
         let mut words = [0; WORDS];
-        for (word, chunk) in words.iter_mut().zip(bytes.chunks_exact(8)) {
-            *word = u64::from_le_bytes(chunk.try_into().expect("chunks of eight bytes"));
+        for (word, chunk) in words.iter_mut().zip(bytes.as_chunks().0) {
+            *word = u64::from_le_bytes(*chunk);
         }
         Self(words)
     }

@@ -125,9 +125,7 @@ impl SegmentRecord {
         let fits = length <= larder_core::page::FILE_LENGTH_MAX
             && pages.within(possible) == pages
             && sums.len() == pages.count() as usize * 4;
-        let checksums = sums
-            .chunks_exact(4)
-            .map(|sum| u32::from_le_bytes(sum.try_into().expect("chunks of four bytes")));
+        let checksums = sums.as_chunks::<4>().0.iter().map(|sum| u32::from_le_bytes(*sum));
         let directory = DirectoryId(u128::from_le_bytes(*directory));
         fits.then(|| Self { directory, length, origin, pages, checksums: checksums.collect() })
     }

@@ -120,7 +120,7 @@ fn restore_header(name: &str, value: &str, headers: &mut HeaderMap) -> Result<()
     let invalid =
         || ErrorReply::argument(name, value, format!("{name} is not valid as an HTTP header"));
     let header = HeaderName::try_from(name).map_err(|_| invalid())?;
-    let value = HeaderValue::try_from(value.trim()).map_err(|_| invalid())?;
+    let value = HeaderValue::from_bytes(value.trim().as_bytes()).map_err(|_| invalid())?;
     if headers.get_all(&header).iter().any(|sent| *sent != value) {
         return Err(repeated(name));
     }

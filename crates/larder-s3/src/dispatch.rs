@@ -17,7 +17,7 @@ use larder_client::{
 };
 use larder_core::TaskKind;
 use larder_xml::Element;
-use s3s::{Body, service::S3Service};
+use s3s::{Body, S3ErrorCode, service::S3Service};
 
 use crate::{
     address::BATCH_BUCKET,
@@ -290,13 +290,16 @@ fn check_auth_fields(headers: &HeaderMap, query: &Query) -> Result<(), ErrorRepl
     crate::unsigned::check(headers, query)
 }
 
-/// Converts an error reply from s3s, adding a default message if it has none.
+/// Converts an error reply from s3s, with a message of our own in place of a generic one.
 fn error_from_s3s(reply: &mut Reply) -> ErrorReply {
     let bytes = std::mem::take(reply.body_mut()).take_bytes().unwrap_or_default();
     let document = Element::parse_partial(&bytes);
     let code = document.find_text("Code").unwrap_or_else(|| "InternalError".into());
-    let message = document.find_text("Message");
-    let message = message.unwrap_or_else(|| error::default_message(&code).into());
+    let generic = S3ErrorCode::from_bytes(code.as_bytes()).and_then(|it| it.default_message());
+    let message = document.find_text("Message").filter(|it| Some(it.as_str()) != generic);
+    let message = message.unwrap_or_else(|| {
+        error::default_message(&code).or(generic).unwrap_or("The request was rejected").into()
+    });
     ErrorReply::new(reply.status(), code, message)
 }
 

@@ -134,11 +134,13 @@ fn code_of(kind: ErrorKind) -> (StatusCode, &'static str) {
     }
 }
 
-/// Returns the message for a code that s3s reports without one.
-pub(crate) fn default_message(code: &str) -> &'static str {
-    match code {
+pub(crate) const UNKNOWN_KEY: &str = "The access key you provided does not exist";
+
+/// Returns the message for a code that s3s reports with a generic one, if there is a better one.
+pub(crate) fn default_message(code: &str) -> Option<&'static str> {
+    Some(match code {
         "AccessDenied" => "Access Denied",
-        "InvalidAccessKeyId" => "The access key you provided does not exist",
+        "InvalidAccessKeyId" => UNKNOWN_KEY,
         "InvalidBucketName" => {
             "The bucket name is not valid; use 1 to 63 characters from a-z, 0-9, '.', '-' and '_'"
         }
@@ -149,6 +151,6 @@ pub(crate) fn default_message(code: &str) -> &'static str {
             "The request signature does not match the calculated signature; check the secret \
              key, the signing method and any proxy between client and server"
         }
-        _ => "The request was rejected",
-    }
+        _ => return None,
+    })
 }

@@ -37,7 +37,7 @@ pub(crate) trait HeaderSink {
 
 impl HeaderSink for HeaderMap {
     fn put(&mut self, name: impl AsRef<str>, value: &str) -> bool {
-        match (HeaderName::try_from(name.as_ref()), HeaderValue::try_from(value)) {
+        match (HeaderName::try_from(name.as_ref()), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(value)) => {
                 self.append(name, value);
                 true
@@ -137,7 +137,7 @@ pub(crate) fn apply_overrides(
                 "Request specific response headers cannot be used for anonymous GET requests.",
             ));
         }
-        let valid = HeaderValue::try_from(value).map_err(|_| {
+        let valid = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| {
             let message = format!("{parameter} is not a valid HTTP header value");
             ErrorReply::argument(parameter, value, message)
         })?;

@@ -18,7 +18,7 @@ use s3s::{
     auth::{S3Auth, SecretKey},
 };
 
-use crate::error::{ErrorReply, default_message};
+use crate::error::{ErrorReply, UNKNOWN_KEY};
 
 /// The header that carries the session token of a temporary key.
 pub(crate) const TOKEN: &str = "x-amz-security-token";
@@ -87,11 +87,9 @@ impl AccessKeys {
         match self.rights.login(credentials, token, now) {
             Ok(None) => Ok(Principal::Key(id)),
             Ok(Some(identity)) => Ok(Principal::Restricted(id, identity)),
-            Err(LoginError::UnknownKey) => Err(ErrorReply::new(
-                StatusCode::FORBIDDEN,
-                "InvalidAccessKeyId",
-                default_message("InvalidAccessKeyId"),
-            )),
+            Err(LoginError::UnknownKey) => {
+                Err(ErrorReply::new(StatusCode::FORBIDDEN, "InvalidAccessKeyId", UNKNOWN_KEY))
+            }
             Err(LoginError::InvalidToken) => Err(ErrorReply::bad_request(
                 "InvalidToken",
                 "The session token is missing or invalid; send the token that was issued with \

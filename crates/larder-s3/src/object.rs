@@ -61,7 +61,7 @@ pub(crate) fn versioned_path(
     let record = state.filesystem.mount(&path.mount);
     let key = match record.map_err(|error| state.object_error(&path, &error))?.is_s3() {
         true => path.key.with_version(id).ok().filter(|_| !id.contains(char::is_control)),
-        false => Some(path.key).filter(|_| id == "null"),
+        false => (id == "null").then_some(path.key),
     };
     let invalid = || ErrorReply::argument("versionId", id, "Invalid version id specified");
     Ok(Path::new(path.mount, key.ok_or_else(invalid)?))

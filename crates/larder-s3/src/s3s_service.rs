@@ -25,7 +25,7 @@ use crate::{
     keys::AccessKeys,
     operation::{self, Operation},
     state::{Reply, S3Call, S3State, is_form},
-    sts,
+    sts, unsigned,
     write::{self, FormUploads},
 };
 
@@ -66,6 +66,9 @@ const FORM_FILE_MAX: u64 = 64 << 20;
 fn limits(skew_max: u32) -> S3Config {
     let mut limits = S3Config::default();
     limits.presigned_url_max_skew_time_secs = skew_max;
+    limits.custom_route_max_body_size = None;
+    limits.put_object_max_size = None;
+    limits.unsigned_amz_header_allowlist = unsigned::EXEMPT.map(String::from).into();
     limits.xml_max_body_size = 0;
     limits.post_object_max_file_size = FORM_FILE_MAX;
     limits.form_max_field_size = 64 << 10;
@@ -115,7 +118,9 @@ impl S3Route for OperationRouter {
         }
         if operation.is_forwarded() {
             let call = Arc::clone(call);
-            return Ok(respond(write::handle(&self.state, &call, operation, request).await));
+            return Ok(respond(
+                Box::pin(write::handle(&self.state, &call, operation, request)).await,
+            ));
         }
         let signed = if request.credentials.is_some() { Signed::Yes } else { Signed::No };
         let caller = match client::authenticated_caller(&self.state, call, &request) {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Rejects signed requests that carry headers not covered by the signature, as S3 does.
 //!
-//! s3s verifies the headers that a signature lists and ignores all others. Larder re-signs
-//! forwarded requests, so anyone with a presigned URL could otherwise add an ACL or a copy source.
+//! Larder re-signs forwarded requests, so anyone with a presigned URL could otherwise add an ACL or
+//! a copy source. s3s has a similar check, which does not name the headers.
 //! The fast path needs no such check: it passes every request with an unsigned header to s3s.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
@@ -13,7 +13,7 @@ use crate::{error::ErrorReply, query::Query};
 /// Headers that need not be signed. `x-amz-content-sha256` is already covered as the payload hash
 /// of the canonical request, and CloudFront adds `x-amz-cf-id` in transit. Neither is forwarded to
 /// the store.
-const EXEMPT: [&str; 2] = ["x-amz-content-sha256", "x-amz-cf-id"];
+pub(crate) const EXEMPT: [&str; 2] = ["x-amz-content-sha256", "x-amz-cf-id"];
 
 /// Checks that the signature, if there is one, lists `host` and every `x-amz-*` header.
 pub(crate) fn check(headers: &HeaderMap, query: &Query) -> Result<(), ErrorReply> {

@@ -145,7 +145,7 @@ impl Variables<'_> {
         let variable = self.otlp("HEADERS");
         let mut headers = HeaderMap::new();
         for (name, value) in self.pairs(&variable) {
-            match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+            match (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes())) {
                 (Ok(name), Ok(mut value)) => {
                     value.set_sensitive(true);
                     headers.append(name, value);

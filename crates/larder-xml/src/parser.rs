@@ -217,15 +217,12 @@ impl Parser<'_> {
 
 /// Resolves a character reference or a predefined entity.
 fn resolve_character(reference: &BytesRef<'_>) -> Option<char> {
-    match reference.resolve_char_ref() {
-        Ok(Some(character)) => Some(character),
-        Ok(None) => resolve_xml_entity(reference)?.chars().next(),
-        // Accept a reference to NUL, which quick-xml rejects but an object key may contain.
-        Err(_) => {
-            let digits = reference.strip_prefix('#')?.trim_start_matches('x');
-            (!digits.is_empty() && digits.bytes().all(|digit| digit == b'0')).then_some('\0')
-        }
-    }
+    // quick-xml rejects the characters that XML forbids, but an object key may contain them.
+    let Some(number) = reference.strip_prefix('#') else {
+        return resolve_xml_entity(reference)?.chars().next();
+    };
+    let (digits, radix) = number.strip_prefix('x').map_or((number, 10), |digits| (digits, 16));
+    char::from_u32(u32::from_str_radix(digits, radix).ok()?)
 }
 
 impl ParseError {

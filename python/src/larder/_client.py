@@ -6,7 +6,7 @@ import functools
 import math
 import warnings
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Literal, overload
+from typing import Any, Literal, Self, overload
 
 from . import _jobs, _snapshots
 from ._batch import BatchRead, Entry, announce, describe_dropped, encode_entries
@@ -85,7 +85,7 @@ class Client:
     def __repr__(self) -> str:
         return f"larder.Client({', '.join(map(str, self._transport.endpoints))!r})"
 
-    def __enter__(self) -> "Client":  # noqa: PYI034  (Python 3.10 has no `Self`)
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exception: object) -> None:

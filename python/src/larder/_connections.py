@@ -54,7 +54,7 @@ class Endpoint:
     port: int = 0
 
     @classmethod
-    def parse(cls, text: str) -> "Endpoint":
+    def parse(cls, text: str) -> Endpoint:
         """Parses `http://HOST:PORT`, `https://HOST:PORT` or `HOST:PORT`."""
         if "@" in text:
             raise ValueError("an endpoint can't contain keys; use access_key and secret_key")

@@ -41,7 +41,7 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
 
     def __init__(
         self,
-        fs: "LarderFileSystem",
+        fs: LarderFileSystem,
         file: Entry,
         first_bytes: bytes,
         block_size: int | None,
@@ -101,7 +101,7 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
 
     def __init__(
         self,
-        fs: "LarderFileSystem",
+        fs: LarderFileSystem,
         name: str,
         mode: str,
         upload: Upload,
@@ -129,7 +129,7 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
     def __hash__(self) -> int:
         return id(self)
 
-    def write(self, data: "ReadableBuffer") -> int:
+    def write(self, data: ReadableBuffer) -> int:
         """Appends bytes. After an error, the file can't be published."""
         if self.closed:
             raise ValueError("I/O operation on closed file.")
@@ -223,7 +223,7 @@ class CompressedWriter(io.BufferedIOBase):
         """Returns True."""
         return True
 
-    def write(self, data: "ReadableBuffer", /) -> int:
+    def write(self, data: ReadableBuffer, /) -> int:
         """Compresses and appends bytes."""
         self._compressor.write(data)
         return memoryview(data).nbytes

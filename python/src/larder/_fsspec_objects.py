@@ -69,12 +69,12 @@ class Entry(NamedTuple):
     mtime: float | None = None
 
     @classmethod
-    def directory(cls, name: str) -> "Entry":
+    def directory(cls, name: str) -> Entry:
         """Returns a directory of which only the name is known."""
         return cls(name, True, 0)
 
     @classmethod
-    def from_info(cls, info: Mapping[str, Any]) -> "Entry":
+    def from_info(cls, info: Mapping[str, Any]) -> Entry:
         """The inverse of `info`."""
         version = info.get("ETag", "").strip('"'), info.get("mtime")
         return cls(info["name"], info["type"] == "directory", info["size"], *version)

@@ -5,15 +5,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import TypeVar
-
-_T = TypeVar("_T")
-_R = TypeVar("_R")
 
 CONCURRENCY = 8
 
 
-def submit(executor: ThreadPoolExecutor, work: Callable[[], _R]) -> Future[_R]:
+def submit[R](executor: ThreadPoolExecutor, work: Callable[[], R]) -> Future[R]:
     """Starts `work` on a thread, or runs it here once the interpreter has begun to exit.
 
     A thread that saves a checkpoint may outlive the main thread, and executors then refuse work.
@@ -23,19 +19,19 @@ def submit(executor: ThreadPoolExecutor, work: Callable[[], _R]) -> Future[_R]:
     except RuntimeError as error:
         if "cannot schedule" not in str(error):
             raise
-    future: Future[_R] = Future()
+    future: Future[R] = Future()
     future.set_result(work())
     return future
 
 
-def map_concurrently(work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator[_R]:
+def map_concurrently[T, R](work: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
     """Yields the results in order. After an error it starts no more, and waits for the running."""
     items = list(items)
     if len(items) < 2:
         yield from map(work, items)
         return
     executor = ThreadPoolExecutor(CONCURRENCY, thread_name_prefix="larder")
-    pending: deque[Future[_R]] = deque()
+    pending: deque[Future[R]] = deque()
     try:
         for item in items:
             if len(pending) >= 4 * CONCURRENCY:

@@ -38,7 +38,7 @@ class Job:
     def __repr__(self) -> str:
         return f"<larder.Job {self.id}: {self.state}, {self.files} of {self.files_found} files>"
 
-    def refresh(self) -> "Job":
+    def refresh(self) -> Job:
         """Fetches the job's progress, and returns the job."""
         if self._control.is_local:
             return self._update(self._control.get("/jobs/follow", {"id": self.id}, self.id))
@@ -53,7 +53,7 @@ class Job:
             self.state = "ended"
         return self
 
-    def wait(self, timeout: float | None = None) -> "Job":
+    def wait(self, timeout: float | None = None) -> Job:
         """Waits until the job is done, and returns it.
 
         Raises `OSError` if it fails or is stopped. Raises `TimeoutError` after `timeout` seconds;
@@ -89,7 +89,7 @@ class Job:
     def _order(self, state: str) -> None:
         self._update(self._control.post("/jobs/order", {"id": self.id, "course": state}, self.id))
 
-    def _update(self, report: dict[str, Any]) -> "Job":
+    def _update(self, report: dict[str, Any]) -> Job:
         """Takes a full report, or the summary that an overview has."""
         self.state, self._is_complete = report["outcome"], report["state"] == "done"
         self.files_found, self.bytes_found = report["files_found"], report["bytes_found"]

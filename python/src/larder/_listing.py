@@ -87,5 +87,4 @@ def _fetch(transport: Transport, request: Request, tag: str) -> ElementTree.Elem
 
 
 def _parse_time(text: str | None) -> datetime | None:
-    # Python 3.10 does not parse the suffix Z.
-    return datetime.fromisoformat(text.replace("Z", "+00:00")) if text else None
+    return datetime.fromisoformat(text) if text else None

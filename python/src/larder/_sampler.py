@@ -40,7 +40,7 @@ class _Cursor:
         """Moves to the beginning of `epoch`."""
         self.epoch, self.offset, self.start, self.position = epoch, 0, 0, 0
 
-    def for_ranks(self, world_size: int, size: int) -> "_Cursor":
+    def for_ranks(self, world_size: int, size: int) -> _Cursor:
         """Returns a cursor that starts at this one's position."""
         position, offset = self.position, self.offset
         if world_size != self.world_size:
@@ -281,7 +281,7 @@ class _Pass:
         self._sampler, self._cursor, self._rank, self._shard = sampler, cursor, rank, shard
         self._indices: Iterator[int] | None = None
 
-    def __iter__(self) -> "_Pass":
+    def __iter__(self) -> _Pass:
         return self
 
     def __next__(self) -> int:

@@ -4,7 +4,7 @@
 import errno
 import re
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from ._control import Control
@@ -89,7 +89,7 @@ def _snapshot(mount: str, info: dict[str, Any]) -> Snapshot:
     return Snapshot(
         name=info["name"],
         path=f"/{mount}@{info['name']}/{info['path']}".rstrip("/"),
-        created=datetime.fromtimestamp(info["created"] / 1000, timezone.utc),
+        created=datetime.fromtimestamp(info["created"] / 1000, UTC),
         files=info["files"],
         bytes=info["bytes"],
         unprotected_files=info["unprotected_files"],

@@ -5,7 +5,7 @@ import configparser
 import errno
 import json
 import os
-import sys
+import tomllib
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -26,7 +26,7 @@ class StateDirectory:
     path: Path
 
     @classmethod
-    def find(cls, argument: StrPath | None) -> "StateDirectory":
+    def find(cls, argument: StrPath | None) -> StateDirectory:
         """Returns the directory of the argument, or else the one that `larder` would use."""
         if named := argument or os.environ.get("LARDER_STATE") or _configured_state():
             return cls(Path(named).expanduser().absolute())
@@ -91,20 +91,15 @@ def _user_directory(variable: str, default: str) -> Path:
 
 
 def _configured_state() -> Path | None:
-    """Returns the setting `state` of the configuration file. Python 3.10 can't parse TOML."""
-    if sys.version_info < (3, 11):
+    """Returns the setting `state` of the configuration file."""
+    default = _user_directory("XDG_CONFIG_HOME", ".config") / "larder.toml"
+    file = Path(os.environ.get("LARDER_CONFIG") or default)
+    try:
+        state = tomllib.loads(file.read_text(encoding="utf-8")).get("state")
+    except (OSError, ValueError):
         return None
-    else:
-        import tomllib
-
-        default = _user_directory("XDG_CONFIG_HOME", ".config") / "larder.toml"
-        file = Path(os.environ.get("LARDER_CONFIG") or default)
-        try:
-            state = tomllib.loads(file.read_text(encoding="utf-8")).get("state")
-        except (OSError, ValueError):
-            return None
-        if not isinstance(state, str):
-            return None
-        literal = file.parent / os.path.expanduser(state)
-        expanded = file.parent / os.path.expanduser(os.path.expandvars(state))
-        return literal if os.path.exists(literal) else expanded
+    if not isinstance(state, str):
+        return None
+    literal = file.parent / os.path.expanduser(state)
+    expanded = file.parent / os.path.expanduser(os.path.expandvars(state))
+    return literal if os.path.exists(literal) else expanded

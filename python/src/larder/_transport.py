@@ -12,7 +12,7 @@ import ssl
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 from xml.etree import ElementTree
 
 from ._connections import CONNECT_TIMEOUT, Body, Connection, Endpoint, NetworkError, Pool, Response
@@ -23,7 +23,6 @@ from ._signing import Credentials, authorization, encode_target
 
 __all__ = ["Reply", "Request", "Response", "Transport"]
 
-_T = TypeVar("_T")
 
 BATCH_API = "/_larder/v1/"
 
@@ -133,12 +132,12 @@ class Transport:
         """Sends a request and reads the whole response."""
         return self.stream(request, lambda it: Reply(it.status, it.headers, it.read()))
 
-    def stream(
+    def stream[T](
         self,
         request: Request | Callable[[], Request],
-        receive: Callable[[Response], _T],
+        receive: Callable[[Response], T],
         retry: Retry | None = None,
-    ) -> _T:
+    ) -> T:
         """Sends a request and returns what `receive` makes of a successful response.
 
         If the body breaks off, `receive` is called again with a new response. A function in
@@ -202,13 +201,13 @@ class Transport:
         self._avoided_until[endpoint] = time.monotonic() + penalty
         return waited
 
-    def _attempt(
+    def _attempt[T](
         self,
         endpoint: Endpoint,
         request: Request,
-        receive: Callable[[Response], _T],
+        receive: Callable[[Response], T],
         timeout: float,
-    ) -> _T:
+    ) -> T:
         pool = self._connections()
         connection, response = self._begin(pool, endpoint, request, timeout)
         self.was_reached = True

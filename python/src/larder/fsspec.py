@@ -5,7 +5,7 @@ import errno
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from glob import has_magic
 from typing import IO, Any
 
@@ -91,7 +91,7 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
         entry = self._tree.lookup(_name(path))
         if entry.mtime is None:
             raise os_error(errno.EISDIR, entry.name, "a directory has no modification time")
-        return datetime.fromtimestamp(entry.mtime, timezone.utc)
+        return datetime.fromtimestamp(entry.mtime, UTC)
 
     # Listings
 

@@ -325,8 +325,8 @@ FUSE = {
     "rename": ["os.rename(f, own + '.moved')", "os.rename(own, f)", "os.rename(d, own + '.d')"],
     "unlink": ["os.unlink(f)"],
 }
-NEED_A_HANDLE = {"read", "write", "flush", "fsync", "release", "fallocate", "releasedir", "fsyncdir", "getlk", "setlk"}
-KNOW_NO_FILE = {"init", "forget", "statfs", "lseek", "ioctl", "copy_file_range", "setxattr", "removexattr"}
+NEED_A_HANDLE = {"read", "write", "flush", "fsync", "release", "fallocate", "releasedir", "fsyncdir", "getlk", "setlk", "flock"}
+KNOW_NO_FILE = {"init", "forget", "batch_forget", "statfs", "ioctl", "setxattr", "removexattr"}
 RUNNER = """
 import json, os, sys
 def run(statement, mount, name):

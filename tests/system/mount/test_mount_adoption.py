@@ -21,7 +21,16 @@ import time
 
 import pytest
 from support import mount_load
-from support.harness import BINARIES, FULL, ROOT, WAIT_S, clean_environment, rounds, until
+from support.harness import (
+    BINARIES,
+    FULL,
+    ROOT,
+    WAIT_S,
+    clean_environment,
+    pidfd_open,
+    rounds,
+    until,
+)
 
 MIB = 1 << 20
 PIDFD_GETFD = 438
@@ -64,7 +73,7 @@ def take_backing_ids(larder, scratch):
     descriptors = pathlib.Path(f"/proc/{larder.keeper()}/fd").iterdir()
     number = next(int(it.name) for it in descriptors if os.path.realpath(it) == "/dev/fuse")
     with contextlib.ExitStack() as stack:
-        keeper = os.pidfd_open(larder.keeper())
+        keeper = pidfd_open(larder.keeper())
         stack.callback(os.close, keeper)
         device = LIBC.syscall(PIDFD_GETFD, keeper, number, 0)
         stack.callback(os.close, device)

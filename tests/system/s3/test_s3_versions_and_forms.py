@@ -71,7 +71,7 @@ def test_forms_name_their_files(make_larder, bucket, stored, tmp_path, anonymous
 
     def post(fields):
         form = [word for pair in fields.items() for word in ["--form-string", "=".join(pair)]]
-        command = ["curl", "-so/dev/null", "-w%{http_code}", *form, "-Ffile=@cat.txt", f"{larder.url}/lake"]
+        command = ["curl", "-so/dev/null", "-w%{http_code}", *form, "-Ffile=@cat.txt", "-Fsubmit=Upload", f"{larder.url}/lake"]
         return subprocess.check_output(command, cwd=tmp_path, env=clean_environment(), timeout=30)
 
     assert post(larder.s3.generate_presigned_post("lake", "signed/${filename}")["fields"]) == b"204"

@@ -8,6 +8,8 @@ import os
 import pathlib
 import subprocess
 
+from support.harness import pidfd_open
+
 SIZE = 64 << 20
 EXT4 = ["mkfs.ext4", "-q", "-F", "-m", "0", "-E", "nodiscard"]
 
@@ -84,7 +86,7 @@ class Disk:
         """Drops what the process has mapped of files there from memory."""
         maps = pathlib.Path(f"/proc/{process.pid}/maps").read_text().splitlines()
         ranges = [line.split()[0].split("-") for line in maps if f" {self.path}/" in line]
-        handle = os.pidfd_open(process.pid)
+        handle = pidfd_open(process.pid)
         try:
             for start, end in ranges:
                 start, end = int(start, 16), int(end, 16)

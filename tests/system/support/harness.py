@@ -7,6 +7,7 @@ its process id whatever happens to the test.
 
 import configparser
 import contextlib
+import ctypes
 import fcntl
 import itertools
 import json
@@ -347,8 +348,8 @@ class Larder:
     def kill_keeper(self):
         """Returns once the keeper has closed its descriptors."""
         if (pid := self.keeper()) is not None:
-            with contextlib.suppress(ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as handle:
-                signal.pidfd_send_signal(handle.fileno(), signal.SIGKILL)
+            with contextlib.suppress(ProcessLookupError), open(pidfd_open(pid), "rb", buffering=0) as handle:
+                os.kill(pid, signal.SIGKILL)
                 assert select.select([handle], [], [], WAIT_S)[0]
 
     def crash(self):
@@ -371,6 +372,14 @@ class Larder:
         except subprocess.TimeoutExpired:
             self.kill()
             raise
+
+
+def pidfd_open(pid):
+    """pidfd_open(2), which portable builds of Python lack."""
+    handle = ctypes.CDLL(None, use_errno=True).syscall(434, pid, 0)
+    if handle < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return handle
 
 
 def until(condition, seconds=WAIT_S, *, progress=lambda: None, explain=None, ignoring=(), interval=0.05):

@@ -18,8 +18,8 @@ def mount(uri, name="lake", **settings):
 
 def run_suite(name, environment):
     """Runs tests of larder-ufs as they were built last; answers what they print."""
-    built = [it for it in (BINARIES / "deps").glob("it-*.d") if "larder-ufs/tests" in it.read_text()]
-    program = max((it.with_suffix("") for it in built if it.with_suffix("").exists()), key=os.path.getmtime)
+    built = (BINARIES / "build/larder-ufs").glob("*/out/it-*")
+    program = max((it for it in built if not it.suffix), key=os.path.getmtime)
     environment = {**clean_environment(), **environment}
     done = subprocess.run([program, name, "--include-ignored"], env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-2000:]

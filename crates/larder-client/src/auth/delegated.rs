@@ -179,7 +179,8 @@ impl DelegatedAuth {
         }
         let mut request = target
             .request(&self.mounts.mount(mount)?.bucket.unwrap_or_default().prefix, credentials);
-        let etag = version.as_ref().and_then(|it| HeaderValue::try_from(it.to_etag()).ok());
+        let etag =
+            version.as_ref().and_then(|it| HeaderValue::from_bytes(it.to_etag().as_bytes()).ok());
         request.headers.extend(etag.map(|etag| (IF_MATCH, etag)));
         let reply = self.worker.with_timeout(self.forwarder.forward(request)).await?;
         let store_version =

@@ -88,8 +88,8 @@ impl BodyReader {
         let lease = self.source.lease(BufferPool::size_for(length) as u64).await?;
         let buffer = self.source.buffers.take(length, lease);
         let (buffer, filled) = load_unchecked(extent, pages, buffer).await?;
-        Ok(Some(buffer.freeze())
-            .filter(|_| filled == length)
+        Ok((filled == length)
+            .then(|| buffer.freeze())
             .and_then(|it| build_chunk(extent, piece, pages, &it)))
     }
 

@@ -46,7 +46,7 @@ impl BodySource {
 
     /// Maps complete pages without verifying them, for a peer that verifies them itself.
     pub(super) fn map_unverified(&self, extent: &Extent, pages: ByteRange) -> Option<MappedBytes> {
-        let bytes = Some(file_range(extent, pages)).filter(|_| pages.length() >= MAPPED_MIN)?;
+        let bytes = (pages.length() >= MAPPED_MIN).then(|| file_range(extent, pages))?;
         let map =
             self.mmap_cache.map(&extent.file, &bytes).filter(|map| map.is_in_memory(&bytes))?;
         MappedBytes::new(map, &bytes, extent, true)

@@ -149,7 +149,7 @@ impl StatPredictor {
 /// Changes a score within `range`, without a write if it stays the same.
 fn add(score: &AtomicI8, points: i8, range: RangeInclusive<i8>) {
     let moved = |old: i8| Some((old + points).clamp(*range.start(), *range.end()));
-    let _ = score.fetch_update(Relaxed, Relaxed, |old| moved(old).filter(|new| *new != old));
+    let _ = score.try_update(Relaxed, Relaxed, |old| moved(old).filter(|new| *new != old));
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    convert::Infallible,
     fs::{self, DirBuilder},
     io,
     ops::Bound,
@@ -15,7 +16,7 @@ use std::{
     sync::OnceLock,
 };
 
-use heed::{Database, Env, EnvOpenOptions, PutFlags, WithoutTls, types::Bytes};
+use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, PutFlags, WithoutTls, types::Bytes};
 use larder_core::{Error, FileStatus, Result, Version};
 use parking_lot::RwLock;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -48,7 +49,7 @@ pub(crate) struct Ledger {
 #[derive(Debug)]
 struct LedgerDatabase {
     env: Env<WithoutTls>,
-    files: Database<Bytes, Bytes>,
+    files: Database<'static, Bytes, Bytes>,
 }
 
 impl LocationPair {
@@ -226,9 +227,12 @@ fn open(directory: &Path) -> heed::Result<LedgerDatabase> {
     // SAFETY: The file is in the state directory, which one process at a time locks exclusively,
     // and that process opens it only once.
     let env = unsafe { options.open(directory) }?;
-    let mut writing = env.write_txn()?;
-    let files = env.create_database(&mut writing, None)?;
-    writing.commit()?;
+    let CommitOrAbort::Commit(files) =
+        env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
+            opener
+                .create_database::<Bytes, Bytes>(txn, None)
+                .map(CommitOrAbort::<_, Infallible>::Commit)
+        })?;
     Ok(LedgerDatabase { env, files })
 }
 

@@ -21,7 +21,7 @@ const DIRECTORY: &str = "LARDER_META_CRASH_DIRECTORY";
 fn child() {
     let Some(directory) = std::env::var_os(DIRECTORY).map(PathBuf::from) else { return };
     let store = open(&directory);
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         store.put_status(&path(&format!("{number:08}")), present("v", number)).expect("kept");
         if number % 500 == 499 {
             store.flush().expect("written");

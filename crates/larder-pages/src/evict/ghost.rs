@@ -68,7 +68,7 @@ impl GhostTable {
         }
         let grown = vec![GhostEntry::default(); entries * 2].into();
         let old = std::mem::replace(&mut self.table, grown);
-        for (nth, bucket) in old.chunks_exact(WAYS).enumerate() {
+        for (nth, bucket) in old.as_chunks::<WAYS>().0.iter().enumerate() {
             for entry in bucket.iter().filter(|entry| entry.reads != 0) {
                 // Each old bucket splits in two. One more bit of the fingerprint selects the
                 // entry's new bucket.

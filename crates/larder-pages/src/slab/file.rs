@@ -70,7 +70,7 @@ pub(super) fn entries(file: &File, header: &SlabHeader) -> io::Result<Vec<(u32, 
     let slots = header.class.slots();
     let mut bytes = vec![0; slots as usize * ENTRY_BYTES as usize];
     file.read_exact_at(&mut bytes, SizeClass::entry_offset(0))?;
-    let all = (0..).zip(bytes.chunks_exact(ENTRY_BYTES as usize));
+    let all = (0..).zip(bytes.as_chunks::<{ ENTRY_BYTES as usize }>().0);
     Ok(all
         .filter_map(|(slot, entry)| Some((slot, SlotEntry::parse(entry, header, slot)?)))
         .collect())

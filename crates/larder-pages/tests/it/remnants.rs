@@ -25,7 +25,8 @@ fn a_reused_slot_keeps_nothing_of_the_evicted_file() {
     assert!(!evicted.is_empty());
     let disk: Vec<u8> =
         slabs(directory.path()).iter().flat_map(|it| fs::read(&it.0).unwrap()).collect();
-    let ends: Vec<&[u8]> = disk.chunks_exact(4_096).map(|block| &block[4_000..]).collect();
+    let ends: Vec<&[u8]> =
+        disk.as_chunks::<4_096>().0.iter().map(|block| &block[4_000..]).collect();
     for name in evicted {
         let bytes = page_bytes(name, 0, long);
         assert!(!ends.contains(&&bytes[bytes.len() - 96..]), "{name}");

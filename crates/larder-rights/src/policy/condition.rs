@@ -483,7 +483,7 @@ fn date(text: &str) -> Option<f64> {
     if let Some(number) = number(text) {
         // Reject `2030` and `20300131`: they are meant as dates, but would be read as Unix times in
         // 1970.
-        return Some(number).filter(|_| !matches!(text.len(), 4 | 8));
+        return (!matches!(text.len(), 4 | 8)).then_some(number);
     }
     let in_utc = || Offset::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
     let instant = text.parse::<Timestamp>().ok().or_else(in_utc)?;

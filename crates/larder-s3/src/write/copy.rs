@@ -121,7 +121,7 @@ impl SourceObject {
         let replaces_metadata =
             headers.remove("x-amz-metadata-directive").is_some_and(|value| value == "REPLACE");
         headers.remove(TAGGING_DIRECTIVE);
-        match tags.and_then(|tags| HeaderValue::try_from(tags).ok()) {
+        match tags.and_then(|tags| HeaderValue::from_bytes(tags.as_bytes()).ok()) {
             Some(tags) => headers.insert(TAGGING, tags),
             None => headers.remove(TAGGING),
         };
@@ -137,7 +137,7 @@ impl SourceObject {
         for (name, value) in user.map(|(name, it)| (format!("{META}{name}"), Some(it))).chain(named)
         {
             let Ok(name) = HeaderName::try_from(name) else { continue };
-            match value.and_then(|value| HeaderValue::try_from(value).ok()) {
+            match value.and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok()) {
                 Some(value) => headers.insert(name, value),
                 None => headers.remove(name),
             };

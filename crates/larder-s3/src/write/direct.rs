@@ -251,7 +251,7 @@ pub(super) fn empty_reply(status: StatusCode) -> Reply {
 
 pub(super) fn etag_reply(status: &FileStatus) -> Reply {
     let mut reply = empty_reply(StatusCode::OK);
-    if let Ok(etag) = HeaderValue::try_from(status.version.to_etag()) {
+    if let Ok(etag) = HeaderValue::from_bytes(status.version.to_etag().as_bytes()) {
         reply.headers_mut().insert(header::ETAG, etag);
     }
     reply

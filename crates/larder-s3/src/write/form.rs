@@ -74,7 +74,7 @@ impl S3 for FormUploads {
             input.body.map_or_else(Body::empty, |body| Body::from(DynByteStream::from(body)))
         });
         (put.method, put.headers) = (Method::PUT, headers);
-        match super::handle(&self.0, &Arc::new(call), operation, put).await {
+        match Box::pin(super::handle(&self.0, &Arc::new(call), operation, put)).await {
             Ok(reply) if reply.status().is_success() => {
                 let etag = reply.headers().get(header::ETAG).and_then(|etag| etag.to_str().ok());
                 let e_tag = etag.map(|etag| ETag::Strong(etag.trim_matches('"').to_owned()));
@@ -105,7 +105,7 @@ fn headers_of(input: &PostObjectInput, raw: &[(String, String)]) -> Result<Heade
         let invalid =
             || ErrorReply::argument(name, value, format!("{name} is not valid as an HTTP header"));
         let header = HeaderName::try_from(name).map_err(|_| invalid())?;
-        headers.append(header, HeaderValue::try_from(value).map_err(|_| invalid())?);
+        headers.append(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
         Ok::<(), ErrorReply>(())
     };
     // If the form has several `policy` fields, use the last one, which is the one that s3s

@@ -3,27 +3,29 @@
 //! that s3s verifies exactly the fields that were parsed here.
 //!
 //! This is needed because s3s does not expose the policy, or fields that it does not know, such as
-//! `acl`. s3s also does not expand `${filename}` in the key. Expanding it here first means that the
-//! policy is checked against the key that is actually written.
+//! `acl`. `${filename}` is expanded here too, so that these fields have the key that is written.
+//! Fields after the file, such as a submit button, are dropped: S3 ignores them, but s3s fails.
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
-use http::{HeaderValue, header::CONTENT_TYPE, request::Parts};
+use bytes::{Bytes, BytesMut};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use http::{
+    HeaderValue,
+    header::{CONTENT_LENGTH, CONTENT_TYPE},
+    request::Parts,
+};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use larder_client::timed_body::TimedUpload;
+use memchr::memmem;
 use s3s::{Body, StdError};
 
 use crate::{keys::TOKEN, state::S3Call};
 
 /// Maximum total size of the fields before the file.
 const FIELDS_MAX: usize = 320 << 10;
-
-/// Maximum size of a chunk for s3s. s3s rejects a chunk of 64 KiB that follows a carriage return.
-const CHUNK_MAX: usize = 32 << 10;
 
 /// Maximum number of `${filename}` expansions in a key; the request is not yet authenticated.
 const EXPANSIONS_MAX: usize = 8;
@@ -38,6 +40,8 @@ pub(super) struct RawFields(pub(super) Arc<OnceLock<Vec<(String, String)>>>);
 pub(crate) fn canonicalize_form(parts: &mut Parts, body: TimedUpload<Incoming>) -> Body {
     let raw = RawFields::default();
     parts.extensions.insert(raw.clone());
+    // The canonical form has another length.
+    parts.headers.remove(CONTENT_LENGTH);
     let call = parts.extensions.get::<Arc<S3Call>>().cloned();
     let Some(boundary) = normalize_boundary(parts) else { return Body::http_body(body) };
     let chunks = stream::once(async move {
@@ -53,27 +57,43 @@ pub(crate) fn canonicalize_form(parts: &mut Parts, body: TimedUpload<Incoming>) 
                 failed => broken = Some(failed),
             }
         }
-        // Send the fields and the file as separate chunks: s3s applies its size limit for form
-        // fields to the whole chunk that contains them.
-        let (fields, chunks) = match parse(&head, &boundary) {
+        let (fields, before_file, file) = match parse(&head, &boundary) {
             Some((fields, file)) => {
-                let chunks = vec![canonical(&fields, &boundary).into_bytes(), head.split_off(file)];
-                (fields, chunks)
+                let before_file = canonical(&fields, &boundary).into_bytes();
+                (fields, before_file, head.split_off(file))
             }
-            None => (Vec::new(), vec![head]),
+            None => (Vec::new(), head, Vec::new()),
         };
         if let Some((call, (_, token))) = call.zip(fields.iter().rfind(|(name, _)| name == TOKEN)) {
             call.form_token.get_or_init(|| token.trim().to_owned());
         }
         raw.0.get_or_init(|| fields);
-        stream::iter(chunks.into_iter().map(Bytes::from).map(Ok).chain(broken)).chain(rest)
+        let file = stream::iter([Ok(file.into())].into_iter().chain(broken)).chain(rest);
+        let file = Box::pin(file.map_err(StdError::from));
+        stream::iter([Ok(before_file.into())]).chain(end_after_file(file, &boundary))
     });
-    let split = |chunk: Bytes| {
-        let starts = stream::iter((0..chunk.len()).step_by(CHUNK_MAX));
-        starts.map(move |at| Ok::<_, StdError>(chunk.slice(at..chunk.len().min(at + CHUNK_MAX))))
-    };
-    let frames = chunks.flatten().map_ok(split).try_flatten().map_ok(Frame::data);
-    Body::http_body_unsync(StreamBody::new(frames))
+    Body::http_body_unsync(StreamBody::new(chunks.flatten().map_ok(Frame::data)))
+}
+
+/// Passes on the file at the start of `rest`, and then ends the form.
+fn end_after_file<S: Stream<Item = Result<Bytes, StdError>> + Unpin>(
+    rest: S,
+    boundary: &str,
+) -> impl Stream<Item = Result<Bytes, StdError>> + use<S> {
+    let delimiter = format!("\r\n--{boundary}");
+    stream::try_unfold(Some((rest, BytesMut::new(), delimiter)), async |state| {
+        let Some((mut rest, mut held, delimiter)) = state else { return Ok(None) };
+        let Some(chunk) = rest.try_next().await? else { return Ok(Some((held.freeze(), None))) };
+        held.extend_from_slice(&chunk);
+        if let Some(at) = memmem::find(&held, delimiter.as_bytes()) {
+            held.truncate(at + delimiter.len());
+            held.extend_from_slice(b"--\r\n");
+            return Ok(Some((held.freeze(), None)));
+        }
+        // The last bytes may be the start of the delimiter.
+        let content = held.split_to(held.len().saturating_sub(delimiter.len()));
+        Ok(Some((content.freeze(), Some((rest, held, delimiter)))))
+    })
 }
 
 /// Returns the form's boundary, and rewrites `Content-Type` so that s3s cannot parse a different

@@ -78,7 +78,7 @@ pub(crate) fn range_request(url: &str, request: &RangeRead<'_>) -> Result<Parts>
 }
 
 pub(crate) fn set_header(head: &mut Parts, name: &str, value: &str) -> Result<()> {
-    let both = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+    let both = HeaderName::try_from(name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
     let (name, value) =
         both.ok_or_else(|| Error::invalid(format!("invalid name or value for header {name:?}")))?;
     head.headers.insert(name, value);

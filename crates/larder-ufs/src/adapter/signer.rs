@@ -17,6 +17,7 @@ use reqsign_core::{
     CommandExecute, CommandOutput, Context, ErrorKind, FileRead, HttpSend, ProvideCredential,
     SignRequest, SignRequestDyn, StaticEnv,
 };
+use reqsign_crypto_rustcrypto::RustCryptoProvider;
 use reqsign_file_read_tokio::TokioFileRead;
 
 use super::rest::{Reply, RestClient};
@@ -76,6 +77,7 @@ impl<K: Secret> SigningClient<K> {
             token_endpoint,
         };
         let context = Context::new()
+            .with_crypto(RustCryptoProvider)
             .with_file_read(io.clone())
             .with_http_send(io.clone())
             .with_command_execute(io)

@@ -77,8 +77,7 @@ impl Azure {
         };
         let prefix = Some(&*request.prefix).filter(|it| !it.is_empty());
         // Folder blobs can only be recognized by their metadata.
-        let include =
-            ("include", Some("metadata").filter(|_| self.has_hierarchy.get() != Some(&true)));
+        let include = ("include", (self.has_hierarchy.get() != Some(&true)).then_some("metadata"));
         let delimiter = ("delimiter", request.delimiter.as_deref());
         let parameters = rest::query(&[("prefix", prefix), delimiter, include, start]);
         let url = format!(

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use reqsign_core::{Context, ProvideCredential};
 use reqsign_google::{
-    Credential, FileCredentialProvider, ServiceAccountTokenCredentialProvider,
+    Credential, FileCredentialProvider, ServiceAccountTokenCredentialProvider, Token,
     VmMetadataCredentialProvider,
 };
 
@@ -50,19 +50,20 @@ impl ProvideCredential for GoogleTokenProvider {
             return from_metadata_service(provided, context, "GCE_METADATA_HOST");
         };
         let file = FileCredentialProvider::new(file.to_string_lossy());
-        match file.provide_credential(context).await? {
-            Some(Credential { service_account: Some(account), token: None, .. }) => {
-                ServiceAccountTokenCredentialProvider::new(account)
+        let found = file.provide_credential(context).await?;
+        match found.as_ref().filter(|it| !it.has_token()).and_then(Credential::service_account) {
+            Some(account) => {
+                ServiceAccountTokenCredentialProvider::new(account.clone())
                     .provide_credential(context)
                     .await
             }
-            found => Ok(found),
+            None => Ok(found),
         }
     }
 }
 
 impl Secret for Credential {
     fn identity(&self) -> impl PartialEq {
-        self.token.as_ref().map(|it| &it.access_token)
+        self.token().map(Token::access_token)
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn number<T: FromStr>(headers: &HeaderMap, name: &HeaderName) -> Opti
 /// Converts an ETag to a version, if it is non-empty and can be sent back in a header.
 pub(crate) fn version(etag: &str) -> Option<Version> {
     let version = Version::from_etag(etag.trim());
-    let is_legal = HeaderValue::from_str(version.as_str()).is_ok();
+    let is_legal = HeaderValue::from_bytes(version.as_str().as_bytes()).is_ok();
     (is_legal && !version.as_str().is_empty()).then_some(version)
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn sanitize(text: &str, max: usize) -> String {
 
 /// Converts metadata to the value of a header.
 pub(crate) fn value(text: &str) -> Result<HeaderValue> {
-    HeaderValue::from_str(text).map_err(|_| {
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| {
         Error::invalid("metadata is sent in HTTP headers and must not contain control characters")
     })
 }

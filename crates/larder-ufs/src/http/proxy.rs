@@ -49,7 +49,7 @@ impl Proxies {
             .http(plain.to_owned())
             .https(named(&["https_proxy", "HTTPS_PROXY"]))
             .no(named(&["no_proxy", "NO_PROXY"]))
-            .build();
+            .build_lossy();
         Self(Arc::new(matcher))
     }
 

@@ -23,6 +23,7 @@ pub fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig> {
     if let Some(path) = ca_file {
         trusted.extend(add_file(&mut roots, path)?);
     }
+    #[expect(deprecated, reason = "the provider with post-quantum key exchange needs cmake")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()

@@ -66,7 +66,7 @@ pub(super) fn nested_value<'a>(value: &'a str, name: &str) -> Option<&'a str> {
 /// Decodes a UTF-8 or UTF-16 file and normalizes its line endings.
 fn text(bytes: &[u8]) -> String {
     let wide = |bytes: &[u8], letter: fn([u8; 2]) -> u16| {
-        let letters = bytes.chunks_exact(2).map(|pair| letter([pair[0], pair[1]]));
+        let letters = bytes.as_chunks::<2>().0.iter().map(|pair| letter(*pair));
         String::from_utf16_lossy(&letters.collect::<Vec<_>>())
     };
     let text = match bytes {

@@ -248,7 +248,7 @@ fn version_query(key: &Key) -> Option<(&str, &str)> {
 }
 
 fn header_value(text: &str) -> Result<HeaderValue> {
-    HeaderValue::from_str(text).map_err(|error| {
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|error| {
         let version = Version::new(text);
         Error::invalid(format!("{version:?} is not a valid header value")).with_source(error)
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header::CONTENT_TYPE};
 use larder_core::{Clock, Error, ErrorKind, Result};
-use reqsign_core::hash::hex_sha256;
+use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -127,7 +127,7 @@ impl SqsQueue {
         let request = Request::post(&self.endpoint)
             .header(CONTENT_TYPE, "application/x-amz-json-1.0")
             .header("x-amz-target", format!("AmazonSQS.{action}"))
-            .header("x-amz-content-sha256", hex_sha256(&body))
+            .header("x-amz-content-sha256", hex::encode(digest(&SHA256, &body)))
             .body(OutgoingBody::empty());
         let request =
             request.map_err(|error| Error::invalid("invalid queue URL").with_source(error))?;

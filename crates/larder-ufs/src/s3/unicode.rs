@@ -4,7 +4,10 @@
 //! signature is then recomputed with the real values.
 
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION, request::Parts};
-use reqsign_core::hash::{hex_hmac_sha256, hex_sha256, hmac_sha256};
+use ring::{
+    digest::{SHA256, digest},
+    hmac,
+};
 
 /// Replaces non-ASCII header values with placeholders and returns the originals.
 pub(super) fn take_non_ascii(headers: &mut HeaderMap) -> HeaderMap {
@@ -18,7 +21,9 @@ pub(super) fn take_non_ascii(headers: &mut HeaderMap) -> HeaderMap {
 pub(super) fn restore_and_sign(parts: &mut Parts, taken: HeaderMap, secret: &str) {
     if !taken.is_empty() {
         parts.headers.extend(taken);
-        parts.headers.extend(authorization(parts, secret).map(|it| (AUTHORIZATION, it)));
+        if let Some(signature) = authorization(parts, secret) {
+            parts.headers.insert(AUTHORIZATION, signature);
+        }
     }
 }
 
@@ -44,11 +49,13 @@ fn authorization(parts: &Parts, secret: &str) -> Option<HeaderValue> {
         );
     }
     request.extend(format!("\n{names}\n{}", header("x-amz-content-sha256")?).bytes());
-    let text =
-        format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{}", header("x-amz-date")?, hex_sha256(&request));
+    let hash = hex::encode(digest(&SHA256, &request));
+    let text = format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}", header("x-amz-date")?);
     let first = format!("AWS4{secret}").into_bytes();
-    let key = scope.split('/').fold(first, |key, part| hmac_sha256(&key, part.as_bytes()));
-    let signature = hex_hmac_sha256(&key, text.as_bytes());
+    let sign = |key: Vec<u8>, text: &str| {
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
+    };
+    let signature = hex::encode(sign(scope.split('/').fold(first, sign), &text));
     let mut value = HeaderValue::try_from(format!("{front}Signature={signature}")).ok()?;
     value.set_sensitive(true);
     Some(value)

@@ -41,7 +41,7 @@ impl WriteHeaders {
                     "write_headers: the value of '{text}' must be a single line"
                 ))
             };
-            Ok((name, HeaderValue::try_from(value).map_err(wrong)?))
+            Ok((name, HeaderValue::from_bytes(value.as_bytes()).map_err(wrong)?))
         };
         settings.iter().map(header).collect::<Result<_>>().map(Self)
     }

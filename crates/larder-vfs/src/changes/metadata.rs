@@ -142,10 +142,9 @@ impl Vfs {
         // Send only the changed values to a store backed by a directory. It keeps permissions and
         // times natively, with more precision than Larder's metadata has.
         let (permissions, modified) = match self.namespace.is_object_store(path) {
-            true => (
-                Some(requested.permissions).filter(|_| !status.is_link()),
-                Some(requested.modified),
-            ),
+            true => {
+                ((!status.is_link()).then_some(requested.permissions), Some(requested.modified))
+            }
             false => (changes.permissions, changes.modified),
         };
         PosixMetadata { permissions, modified }.apply_to(&mut attributes);

@@ -65,7 +65,7 @@ impl Vfs {
             return Ok(None);
         }
         // A merge may move the end of the file at any time.
-        let offset = Some(args.offset).filter(|_| !self.is_shared_append(args));
+        let offset = (!self.is_shared_append(args)).then_some(args.offset);
         draft
             .write((offset, args.is_append), bytes, self.context.now(), drop)
             .inspect_err(|it| record_refusal(draft, it))

@@ -39,7 +39,7 @@ pub enum InodeKind {
 
 impl InodeKind {
     /// Returns the kind of special file that `mode` names, or else that of a regular file.
-    pub fn of_node(mode: u32) -> Self {
+    fn of_node(mode: u32) -> Self {
         let special = [Self::Pipe, Self::Socket, Self::CharacterDevice, Self::BlockDevice];
         special.into_iter().find(|it| *it as u32 == mode & libc::S_IFMT).unwrap_or(Self::File)
     }

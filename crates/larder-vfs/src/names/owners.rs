@@ -60,7 +60,7 @@ impl Names {
         if self.namespace.owners(directory) == Owners::Off {
             return Ownership::default();
         }
-        let creator = Some(current_caller()).filter(|_| self.kernel_checks_modes());
+        let creator = self.kernel_checks_modes().then(current_caller);
         let parent = self.directories.ownership(directory);
         let mut gid = creator.map(|it| it.group);
         if parent.mode.is_some_and(|it| it & u32::from(SET_GROUP) != 0) {

@@ -101,7 +101,8 @@ impl Renames {
     pub(super) fn take_interrupted(&self, rename: &DirectoryRename) -> Option<InterruptedCopy> {
         let mut copies = self.interrupted_copies.lock();
         let at = copies.iter().position(|it| it.rename == *rename)?;
-        Some(copies.swap_remove(at)).filter(|_| self.context.is_repeat())
+        let copy = copies.swap_remove(at);
+        self.context.is_repeat().then_some(copy)
     }
 
     pub(super) async fn is_gone(self: &Arc<Self>, name: &EntryName) -> Result<bool> {

@@ -366,7 +366,7 @@ impl Lister {
     /// Returns whether a cached page may be served while the store is unavailable.
     fn may_serve_stale_listing(&self, mount: &Mount, prefix: &str, listed: &CachedListing) -> bool {
         // A page lasts as long as its files do: on an immutable mount, until a change is reported.
-        let checked = Some(listed.sent.millis()).filter(|_| listed.is_current);
+        let checked = listed.is_current.then(|| listed.sent.millis());
         mount.verdict((Subject::File, prefix), checked, self.clock.steady()).is_fresh()
             || mount.allows_stale(prefix, self.age(listed))
     }
@@ -376,7 +376,7 @@ impl Lister {
         mount: &Mount,
         (request, listed): (&ListRequest, &CachedListing),
     ) -> bool {
-        let checked = Some(listed.sent.millis()).filter(|_| listed.is_current);
+        let checked = listed.is_current.then(|| listed.sent.millis());
         mount.listing_verdict((request, &listed.page), checked, self.clock.steady()).is_fresh()
     }
 

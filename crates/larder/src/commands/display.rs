@@ -165,7 +165,7 @@ pub(super) fn rule_settings(rule: &RuleReport) -> String {
 /// Formats a time in the local time zone, such as `Mar 07 02:14`.
 pub(super) fn local_time(at: UnixMillis) -> String {
     let time = jiff::Timestamp::from_millisecond(at.0).unwrap_or_default();
-    time.to_zoned(jiff::tz::TimeZone::system()).strftime("%b %d %H:%M").to_string()
+    time.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%b %d %H:%M").to_string()
 }
 
 /// Formats ` since ` and the local time, or an empty string for `None`.

@@ -90,7 +90,8 @@ fn filter(level: &str) -> EnvFilter {
 /// warnings and errors.
 ///
 /// s3s is silenced because it logs an error for every rejected request, which would let any client
-/// fill the disk. Rejections are counted in metrics instead.
+/// fill the disk. Rejections are counted in metrics instead. fuser warns of each operation
+/// that is left to the kernel.
 ///
 /// reqsign and the AWS SDK are silenced at every level, because they log tokens: reqsign with its
 /// credential providers, and the SDK with its requests. Larder logs their errors itself.
@@ -101,7 +102,8 @@ fn directives(level: &str) -> String {
         return format!("{level},{SILENCED}");
     }
     let libraries = if matches!(level, "off" | "error") { level } else { "warn" };
-    format!("{libraries},larder={level},s3s=off,{SILENCED}")
+    let errors = if level == "off" { level } else { "error" };
+    format!("{libraries},larder={level},s3s=off,fuser={errors},{SILENCED}")
 }
 
 #[cfg(test)]

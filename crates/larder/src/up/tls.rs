@@ -9,7 +9,7 @@ use larder_core::{Clock, Error, Result};
 use parking_lot::Mutex;
 use rustls::{
     ServerConfig,
-    crypto::ring::default_provider,
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
@@ -67,7 +67,7 @@ fn server(
         LoadedCertificate { key: read(&files)?, checked_at: clock.elapsed(), is_failing: false };
     let certificate =
         ReloadingCertificate { files, clock: clock.clone(), current: Mutex::new(current) };
-    let mut config = ServerConfig::builder_with_provider(default_provider().into())
+    let mut config = ServerConfig::builder_with_provider(provider().into())
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::internal("failed to set up TLS").with_source(error))?
         .with_no_client_auth()
@@ -87,7 +87,7 @@ fn read([certificate, key]: &[PathBuf; 2]) -> Result<Arc<CertifiedKey>> {
     let secret = PrivateKeyDer::from_pem_slice(&bytes(key)?).map_err(|_| {
         wrong(key, "contains no private key; expected PEM format without a password")
     })?;
-    let both = CertifiedKey::from_der(chain, secret, &default_provider());
+    let both = CertifiedKey::from_der(chain, secret, &provider());
     both.map(Arc::new)
         .map_err(|error| wrong(key, "does not match the certificate").with_source(error))
 }
@@ -110,4 +110,9 @@ impl ResolvesServerCert for ReloadingCertificate {
         }
         Some(Arc::clone(&current.key))
     }
+}
+
+#[expect(deprecated, reason = "the provider with post-quantum key exchange needs cmake")]
+fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }

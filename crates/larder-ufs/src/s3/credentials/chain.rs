@@ -8,6 +8,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use larder_core::{Error, Result};
 use reqsign_aws_v4::Credential;
 use reqsign_core::{Context, StaticEnv};
+use reqsign_crypto_rustcrypto::RustCryptoProvider;
 use reqsign_file_read_tokio::TokioFileRead;
 
 use crate::{
@@ -64,6 +65,7 @@ impl CredentialChain {
             files: files.credentials.into_iter().chain(files.config).collect(),
             named: settings.credentials_file.clone().zip(Some(named.unwrap_or("default").into())),
             context: Context::new()
+                .with_crypto(RustCryptoProvider)
                 .with_file_read(TokioFileRead)
                 .with_http_send(CredentialTransport { http, imds: None })
                 .with_env(StaticEnv { home_dir: environment.home().cloned(), envs }),
@@ -99,7 +101,7 @@ impl ChainBuilder<'_> {
         if self.settings.credentials_file.is_some() {
             return vec![self.keys(name, ProfileKeys::from_credentials_file)];
         }
-        let environment = Some(self.environment).filter(|_| self.settings.profile.is_none());
+        let environment = self.settings.profile.is_none().then_some(self.environment);
         let mut sources = Vec::from_iter(environment.map(|_| Source::Environment));
         sources.extend(has_role(profile).then(|| self.role(profile, &[name])));
         sources.extend(self.own_sources(name, profile, environment));

@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderValue, request::Parts};
 use larder_core::{Clock, Credentials, Error, Result};
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::{Context, SignRequest, SigningCredential, time::Timestamp};
+use reqsign_crypto_rustcrypto::RustCryptoProvider;
 
 use crate::{
     environment::Environment,
@@ -93,7 +94,8 @@ async fn sign(
     parts: &mut Parts,
     (service, region): (&str, &str),
 ) -> Result<()> {
-    static CONTEXT: LazyLock<Context> = LazyLock::new(Context::new);
+    static CONTEXT: LazyLock<Context> =
+        LazyLock::new(|| Context::new().with_crypto(RustCryptoProvider));
     // reqsign refuses a credential in its last seconds, but the store accepts it.
     let is_ending = !credential.is_valid_at(Timestamp::now() + RENEW_BEFORE);
     let lasting = is_ending.then(|| Credential { expires_in: None, ..credential.clone() });

@@ -10,7 +10,8 @@ use aws_sdk_sso::types::RoleCredentials;
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::{Error, Result};
 use reqsign_aws_v4::Credential;
-use reqsign_core::{Context, hash::hex_sha1, time::Timestamp};
+use reqsign_core::{Context, time::Timestamp};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
@@ -57,7 +58,8 @@ impl SingleSignOn {
         };
         let session = profile.get("sso_session");
         let region = get("sso_region")?;
-        let file = hex_sha1(session.unwrap_or(get("sso_start_url")?).as_bytes());
+        let cached_as = session.unwrap_or(get("sso_start_url")?);
+        let file = hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, cached_as.as_bytes()));
         let home = environment.home().ok_or("single sign-on needs a home directory; set HOME")?;
         Ok(Some(Self {
             profile: name.to_owned(),
