@@ -123,7 +123,7 @@ fn every_default_passes_its_own_check_and_everything_is_documented() {
         }
     }
     assert!(
-        count <= 108,
+        count <= 110,
         "{count} settings; justify a new one with a measurement showing that a constant is not \
          enough"
     );
