@@ -175,8 +175,8 @@ def test_commands_jobs_and_the_api_are_logged(node):
     ended = one(node, operation="JOB.END", work="rm -r /lake/tree/")
     assert (ended["state"], ended["failed_files"]) == ("failed", 1)
 
-    node.cli("snapshot", "create", "lake", "v1")
-    assert node.cli("snapshot", "create", "lake", "v1", check=False).returncode
+    node.cli("snapshot", "create", "lake", "v1", "--no-keep")
+    assert node.cli("snapshot", "create", "lake", "v1", "--no-keep", check=False).returncode
     creations = lambda: [it for it in found(node, operation="CONTROL.POST.SNAPSHOTS") if "create" in it["request"]]
     until(lambda: [it["outcome"] for it in creations()] == ["ok", "failed"])
     assert creations()[0]["request"]["create"]["snapshot"] == "lake--v1"

@@ -27,7 +27,9 @@ def test_every_header_that_the_sdk_knows_for_an_operation_passes(larder, operati
     places = [it.serialization for it in model.input_shape.members.values()]
     names = [it["name"].lower() for it in places if it.get("location") == "header"]
     headers = {name: "lake/b" for name in names if not name.startswith(SKIPPED)}
-    reply, [change] = reaching(larder, lambda: send(larder, model.http["method"], target, headers))
+    reply, changes = reaching(larder, lambda: send(larder, model.http["method"], target, headers))
+    # A request for encryption is preceded by a probe.
+    [change] = [it for it in changes if "/probe-" not in it.path]
     assert reply.status == 200 and len(headers) > 2
     assert set(headers) - set(change.headers) == set()
 

@@ -241,14 +241,14 @@ def test_the_store_decides_for_each_key_and_object(make_larder, origin, bucket, 
     until(lambda: get(s3, FILES[0]) == DENIED)
     assert sorted(stored()) == FILES
     give(larder, "ana", [allow("*")], verb="set")
-    larder.cli("snapshot", "create", "lake", "v")
+    larder.cli("snapshot", "create", "lake", "v", "--no-keep")
     read = lambda by: code(by.get_object, Bucket="lake--v", Key=FILES[2])
     assert (read(larder.s3), read(s3)) == (FILES[2].encode(), DENIED)
 
 
 def test_a_deny_holds_by_the_name_of_a_snapshot(writable, make_larder, bucket):
     for name in ["may", "june"]:
-        writable.cli("snapshot", "create", "lake", name)
+        writable.cli("snapshot", "create", "lake", name, "--no-keep")
     (larder := make_larder({"lake": f"s3://{bucket}"})).start()
     hidden = deny("s3:ListBucket", "lake@june", Condition={"StringLike": {"s3:prefix": "team/bob/*"}})
     s3 = client(larder, give(larder, "ana", [allow("*", "lake"), allow("*", "lake/*"), deny("*", "lake--may/*"), hidden]))

@@ -129,14 +129,10 @@ def test_nobody_writes_below_a_mount_that_is_not_there(make_larder, bucket, disk
         (point / "lake").mkdir()
 
 
-@pytest.mark.parametrize(("setting", "warns"), [("", False), ('max_delete = "100%"', False), ("max_delete = 100", True)])
-def test_a_scheduled_limit_of_removals_without_a_unit_gets_a_warning(tmp_path, setting, warns):
+@pytest.mark.parametrize(("setting", "is_refused"), [("", False), ('max_delete = "100%"', False), ("max_delete = 100", True)])
+def test_a_scheduled_limit_of_removals_needs_a_unit(tmp_path, setting, is_refused):
     with node_over_directory(tmp_path) as node:
-        node.config = f'[[sync]]\nfrom = "/lake/a"\nto = "/lake/b"\nevery = "1h"\ndelete = true\n{setting}\n'
-        node.config += mount(f"file://{node.store}", writable=True)
-        node.mounts, node.writable = {}, []
-        node.start()
-        checked = node.cli("config", "check", tmp_path / "larder.toml")
-        node.stop()
-    for told in (checked.stdout + checked.stderr, node.log.read_text()):
-        assert ("use 100% or 100files" in told) == warns
+        config = f'[[sync]]\nfrom = "/lake/a"\nto = "/lake/b"\nevery = "1h"\ndelete = true\n{setting}\n'
+        (tmp_path / "checked.toml").write_text(config + mount(f"file://{node.store}", writable=True))
+        checked = node.cli("config", "check", tmp_path / "checked.toml", check=False)
+    assert (checked.returncode != 0, "100files" in checked.stdout + checked.stderr) == (is_refused, is_refused)

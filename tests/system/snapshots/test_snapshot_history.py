@@ -55,6 +55,8 @@ def test_a_multipart_upload_that_may_have_ended_later_is_a_finding(store):
         status, headers, body = request.forward()
         if "versions" in request.query:
             body = re.sub(rb"(<Key>set(?:/|%2F)ancient</Key>.*?<LastModified>)\d{4}", rb"\g<1>2020", body)
+        elif request.key.endswith("set/ancient"):
+            headers["last-modified"] = "Wed, 01 Jan 2020 00:00:00 GMT"
         return status, headers | {"server": "AmazonS3"}, body
 
     for key in "set/ancient", "set/checkpoint":

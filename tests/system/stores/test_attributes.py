@@ -145,7 +145,7 @@ def test_each_cell_of_the_table(sites, kind, column, operation):
     mount, to = OPERATIONS[column][operation](site, top, list(files))
     outcomes = {}
     for name, (attribute, sample) in files.items():
-        if mount != "foreign" and store.read(mount, f"{to}/{name}", sample) == before[name]:
+        if mount != "foreign" and site.exists(f"/{mount}/{to}/{name}") and store.read(mount, f"{to}/{name}", sample) == before[name]:
             outcome = "kept"
         elif re.search(f"cannot keep the file's [^;]*{attribute}", site.said) and site.exists(f"/own/{top}/from/{name}") and (
             operation == "mv -r" or not site.exists(f"/{mount}/{to}/{name}")
