@@ -44,7 +44,18 @@ def test_a_removed_directory_does_not_return(lake):
             change(lake.root / f"{route}-{name}")
             remove(f"{route}-{name}")
     until_idle(larder)
-    assert lake.keys() == lake.keys("moved/")
+    assert {it.partition("/")[0] for it in lake.keys("")} == {"moved"}
+
+
+def test_a_late_time_brings_no_parent_back_in_a_directory_store(make_larder, tmp_path):
+    store = tmp_path / "store"
+    (store / "top/sub").mkdir(parents=True)
+    larder = make_larder({"lake": f"file://{store}"}, writable=["lake"], fuse=tmp_path / "mnt")
+    larder.start()
+    (tmp_path / "mnt/lake/top/sub/file").write_text("new")
+    shutil.rmtree(store / "top")
+    until_idle(larder)
+    assert not (store / "top").exists()
 
 
 def test_a_directory_has_its_marker_before_its_last_entry_goes(lake):

@@ -50,6 +50,19 @@ impl WriteDestination {
 
     /// Like `resolve`, but does not follow `key` itself if it is a symbolic link.
     pub(super) fn resolve_no_follow(root_dir: &OpenRoot<'_>, key: &Key) -> Result<Self> {
+        Self::resolve_with(root_dir, key, |parent| open_or_create(root_dir, parent))
+    }
+
+    /// Like `resolve_no_follow`, for an entry that must exist, and so creates no directory.
+    pub(super) fn resolve_existing(root_dir: &OpenRoot<'_>, key: &Key) -> Result<Self> {
+        Self::resolve_with(root_dir, key, |parent| root_dir.resolve(parent, DIRECTORY))
+    }
+
+    fn resolve_with(
+        root_dir: &OpenRoot<'_>,
+        key: &Key,
+        open_parent: impl FnOnce(&str) -> std::result::Result<OwnedFd, Errno>,
+    ) -> Result<Self> {
         let uri = root_dir.root.uri(key.as_str());
         if !is_valid_key(key.as_str()) {
             return Err(Error::invalid(format!(
@@ -58,7 +71,7 @@ impl WriteDestination {
             )));
         }
         let (parent, name) = split(key.as_str());
-        let directory = open_or_create(root_dir, parent).map_err(|errno| match errno {
+        let directory = open_parent(parent).map_err(|errno| match errno {
             Errno::NOTDIR => Error::not_a_directory(format!("a parent of {uri} is a file")),
             Errno::XDEV => Error::denied(format!("{uri} follows a link out of the mount")),
             errno => errno_to_error(errno, &uri),

@@ -48,6 +48,11 @@ pub(super) fn call(
             .resolve(key.as_str(), DIRECTORY)
             .and_then(|it| ownership::set(&it, *change).and_then(|()| sync_directory(it)))
             .map(|()| Vec::new()),
+        EntryOperation::SetTime(_)
+        | EntryOperation::SetOwnership(_)
+        | EntryOperation::RemoveLink => {
+            change(&root_dir, &WriteDestination::resolve_existing(&root_dir, key)?, key, call)
+        }
         _ => change(&root_dir, &WriteDestination::resolve_no_follow(&root_dir, key)?, key, call),
     };
     done.map_err(|errno| match errno {
