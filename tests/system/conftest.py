@@ -27,6 +27,10 @@ from support.harness import (
     stop_all,
 )
 
+# The hub's client reads its settings when it is imported, and tests must not see the user's.
+for name in [it for it in os.environ if it.startswith("HF_")]:
+    del os.environ[name]
+
 
 def pytest_sessionstart():
     """Larder's limits grow from eight cores on. Each worker gets at most four, so that tests can count on them."""

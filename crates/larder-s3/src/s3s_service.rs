@@ -69,6 +69,8 @@ fn limits(skew_max: u32) -> S3Config {
     limits.custom_route_max_body_size = None;
     limits.put_object_max_size = None;
     limits.unsigned_amz_header_allowlist = unsigned::EXEMPT.map(String::from).into();
+    // For forms, which boto3 signs so by default. Other requests with SigV2 never reach s3s.
+    limits.enable_sig_v2 = true;
     limits.xml_max_body_size = 0;
     limits.post_object_max_file_size = FORM_FILE_MAX;
     limits.form_max_field_size = 64 << 10;

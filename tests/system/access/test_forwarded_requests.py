@@ -22,13 +22,14 @@ def larder(tmp_path_factory):
     ("DeleteObject", "/lake/a?versionId=v"), ("PutObjectAcl", "/lake/a?acl="), ("PutObjectRetention", "/lake/a?retention="),
     ("PutBucketAcl", "/whole?acl="), ("PutBucketLifecycleConfiguration", "/whole?lifecycle="),
 ])
-def test_every_header_that_the_sdk_knows_for_an_operation_passes(larder, operation, target):
+def test_every_header_that_the_sdk_knows_for_an_operation_passes(larder, operation, target, monkeypatch):
     model = MODEL.operation_model(operation)
     places = [it.serialization for it in model.input_shape.members.values()]
     names = [it["name"].lower() for it in places if it.get("location") == "header"]
     headers = {name: "lake/b" for name in names if not name.startswith(SKIPPED)}
+    # A request for encryption is preceded by a probe, which the store must confirm.
+    monkeypatch.setattr(larder.store, "reply", (200, {"etag": '"1"', "x-amz-server-side-encryption": "lake/b"}, b""))
     reply, changes = reaching(larder, lambda: send(larder, model.http["method"], target, headers))
-    # A request for encryption is preceded by a probe.
     [change] = [it for it in changes if "/probe-" not in it.path]
     assert reply.status == 200 and len(headers) > 2
     assert set(headers) - set(change.headers) == set()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Programs on the mount read what lies at the store."""
 
+import ctypes
 import hashlib
 import os
 import pathlib
@@ -67,9 +68,9 @@ def test_programs(mounted, tree, tmp_path):
     assert (tmp_path / "copy").read_bytes() == (tree / "big.bin").read_bytes()
     source = os.open(mount / "big.bin", os.O_RDONLY)
     target = os.open(tmp_path / "ranged", os.O_WRONLY | os.O_CREAT)
-    try:
-        copied = os.copy_file_range(source, target, 100_000, 12_345)
-    except OSError:
+    # Portable builds of Python lack `os.copy_file_range`.
+    offset, length = ctypes.c_int64(12_345), ctypes.c_size_t(100_000)
+    if (copied := ctypes.CDLL(None).copy_file_range(source, ctypes.byref(offset), target, None, length, 0)) < 0:
         copied = os.sendfile(target, source, 12_345, 100_000)
     assert (tmp_path / "ranged").read_bytes() == (tree / "big.bin").read_bytes()[12_345:12_345 + copied]
     run("git", "-c", "safe.directory=*", "clone", "-q", mount / "work", tmp_path / "clone")

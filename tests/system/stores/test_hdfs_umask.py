@@ -2,6 +2,7 @@
 """The permissions of what Larder creates in HDFS, against Hadoop's own client."""
 
 import os
+import re
 import urllib.parse
 
 import pytest
@@ -87,7 +88,8 @@ def test_an_unknown_umask_stops_writes_only(make_larder, tmp_path, text, said):
 
 def test_an_acl_is_kept_in_its_mount_and_reported_elsewhere(make_larder, tmp_path):
     acl = "user::rw-,user:auditor:r--,group::---,mask::r--,other::---"
-    plain, acls = namenode({"/lake": "755", "/lake/pay": "640"}), {"/lake/pay": acl}
+    modes, acls = {"/lake": "755", "/lake/pay": "640"}, {"/lake/pay": acl}
+    plain = namenode(modes)
 
     def answer(request):
         url = urllib.parse.urlsplit(request.path)
@@ -97,6 +99,9 @@ def test_an_acl_is_kept_in_its_mount_and_reported_elsewhere(make_larder, tmp_pat
                 return 200, {}, {"AclStatus": {"entries": acls[path].split(",")[1:-2]}}
             case "SETACL":
                 acls[path] = query["aclspec"]
+                # The mode follows the ACL, with the mask as its group bits.
+                bits = [re.search(f"{it}::(...)", acls[path])[1] for it in ("user", "mask", "other")]
+                modes[path] = "".join(str(sum(4 >> at for at in range(3) if it[at] != "-")) for it in bits)
                 return 200, {}, b""
             case "RENAME":
                 acls[query["destination"]] = acls.pop(path, None)
