@@ -144,6 +144,31 @@ def test_a_file_that_is_set_aside_fails_the_next_barrier_and_every_stop(unmounte
     larder.cli("stop")
 
 
+def test_the_rename_of_a_directory_reports_a_file_that_was_set_aside(unmounted):
+    lake = unmounted
+    lake.put("run.tmp/results", "head\n")
+    lake.larder.start()
+    results = open(lake.root / "run.tmp/results", "ab", buffering=0)  # noqa: SIM115
+    results.write(b"mine\n")
+    lake.put("run.tmp/results", "theirs\n")
+    assert error_of(results.close) == "ESTALE"
+    until(lambda: waiting(lake.larder)["kept"]["oldest"])
+    assert [error_of(os.rename, lake.root / "run.tmp", lake.root / "run") for _ in range(2)] == ["EIO", None]
+
+
+def test_the_last_checkpoint_stays_if_the_next_one_bypasses_the_queue_and_fails(unmounted):
+    unmounted.put("step-0.pt", "weights")
+    lake = unmounted.start()
+    lake.refuse(400, "step-1")
+    # A table's commit is always written through.
+    (lake.root / "_versions").mkdir()
+    assert error_of(lake.write, "_versions/step-1", "newer")
+    assert error_of(os.unlink, lake.root / "step-0.pt") == "EIO"
+    (lake.root / "_versions/step-1").unlink(), (lake.root / "step-0.pt").unlink()
+    sync(lake.root)
+    assert lake.texts() == {}
+
+
 def test_a_barrier_covers_a_file_whose_close_has_failed(unmounted):
     lake = unmounted
     lake.larder.start()

@@ -64,6 +64,12 @@ impl Staging {
 }
 
 impl Drafts {
+    /// Returns a file on `mount` whose upload has failed, and that no queue has.
+    pub fn overdue_on(&self, mount: &MountName) -> Option<Path> {
+        let mut drafts = self.all().into_iter().filter(|it| it.is_overdue() && !it.is_queued());
+        drafts.find_map(|it| Some(it.path()).filter(|path| path.mount == *mount))
+    }
+
     fn select(&self, scope: UploadScope<'_>) -> Vec<Arc<Draft>> {
         match scope {
             UploadScope::Name(path) => Vec::from_iter(self.get(path)),

@@ -59,6 +59,7 @@ impl Vfs {
 
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.names.locate(name)?;
+        self.names.check_no_overdue_upload(&location.file).await?;
         self.versions.recall_for_removal(&location.file).await?;
         if location.drafts.get(&location.file).is_none_or(|it| it.may_be_stored()) {
             Box::pin(self.names.directories.keep(&location.directory, &location.file)).await?;

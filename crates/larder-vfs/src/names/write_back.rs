@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use larder_client::{QueuePermit, QueuedUploads, UploadScope, directory_part};
-use larder_core::{Fence, Key, Path, Result};
+use larder_core::{Error, Fence, Key, Path, Result};
 use larder_staging::{Draft, is_marker, is_table_commit};
 use tokio::sync::MutexGuard;
 
@@ -83,6 +83,21 @@ impl Names {
     /// from the store, or point a reader to other files, must not overtake them.
     pub(crate) async fn wait_for_queue(&self, path: &Path) -> Result<()> {
         self.drafts_of(path)?.staging.wait_for_queue(&path.mount).await
+    }
+
+    /// With write-back, fails the removal of a stored `file` while an upload that has bypassed the
+    /// queue is failing. Such a file can itself be removed.
+    pub(crate) async fn check_no_overdue_upload(&self, file: &Path) -> Result<()> {
+        let Some(policy) = &self.write_back else { return Ok(()) };
+        let drafts = self.drafts_of(file)?;
+        let Some(overdue) = drafts.overdue_on(&file.mount) else { return Ok(()) };
+        let is_exempt = drafts.get(file).is_some_and(|it| it.is_overdue() || !it.may_be_stored());
+        if is_exempt || !policy.covers(file).await {
+            return Ok(());
+        }
+        Err(Error::unavailable(format!(
+            "{file} stays until {overdue} has reached the store, or has been removed"
+        )))
     }
 
     /// Takes the operation lock of a draft that is about to be renamed or removed. Unless the

@@ -45,13 +45,14 @@ impl Renames {
         self.names.recall_below(to).await?;
         self.names.directories.save_below(to).await?;
         self.names.directories.save_below(from).await?;
-        // The rename publishes the files, so it reports an upload that has failed.
+        // The rename publishes the files, so it reports an upload that has failed or was given up.
         for (_, draft) in drafts.below(from) {
             if draft.is_overdue() {
                 Box::pin(self.saves.save(&draft, SaveReason::DirectoryRename)).await?;
                 self.versions.retire(&draft);
             }
         }
+        drafts.staging.report_losses(from)?;
         // Save pending metadata first: an original that changes after its copy is not removed.
         stream::iter(drafts.below(from))
             .for_each_concurrent(CONCURRENCY, |(_, draft)| async move {
