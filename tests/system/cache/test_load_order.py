@@ -155,6 +155,7 @@ def test_a_load_of_metadata_spares_the_mount_its_listings(minio, samples, counte
     larder = larder_on(minio, mounts, environment=environment, fuse=tmp_path / "mnt")
     larder.start()
     larder.cli("load", "--metadata", "/lake")
-    counted.reset()
+    seen = counted.log.read_text().count("\n")
     assert [(larder.fuse / "lake" / name).stat().st_size for name in ["1200.jpg", "0007.jpg"]] == [8, 8]
-    assert (asked(counted), counted.requests()) == ([], 0)
+    # A listing has no modes, so each file costs one request.
+    assert [name for _, name in asked(counted)] == ["1200.jpg", "0007.jpg"] and "list-type" not in counted.log.read_text().split("\n", seen)[-1]

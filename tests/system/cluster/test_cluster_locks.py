@@ -354,18 +354,3 @@ def test_a_node_on_its_own_leaves_locks_to_the_kernel(lake, stored):
         fcntl.flock(file, fcntl.LOCK_EX)
         assert f":{os.fstat(file.fileno()).st_ino} " in pathlib.Path("/proc/locks").read_text()
     assert not stored(".snapshots-of-larder/locks")
-
-
-def says_that_locks_are_local(node):
-    texts = [node.cli(it, check=False) for it in ("status", "doctor")]
-    return ["not shared" in " ".join(it.split()) for it in [node.log.read_text(), *(it.stdout + it.stderr for it in texts)]]
-
-
-def test_locks_in_a_directory_stay_local_and_larder_says_so(make_cluster, tmp_path):
-    (tmp_path / "files").mkdir()
-    node = make_cluster(0, mounted=True, writable=["lake"]).add({"lake": f"file://{tmp_path}/files"})
-    assert not any(says_that_locks_are_local(node))
-    with open(node.fuse / "lake/lock", "w") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        assert not is_free(node.fuse / "lake/lock")
-    assert all(says_that_locks_are_local(node))

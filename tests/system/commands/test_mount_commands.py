@@ -2,19 +2,17 @@
 """Mounts are added, changed and removed while a node runs: by `larder mount` and by a reload."""
 
 import errno
-import hmac
 import http.client
 import json
 import os
 import signal
 import tarfile
 import threading
-import urllib.error
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from botocore.exceptions import ClientError
+from support import peer_port
 from support.harness import FULL, ROOT, contents, free_port, until
 from support.nodes import Cluster
 
@@ -311,16 +309,7 @@ def peer_config(address, *seeds):
     return f'[cluster]\nlisten = "{address}"\njoin = {json.dumps(seeds)}\n'
 
 
-def peer_error(address, path, message):
-    """The error with which a node without a cluster key answers a peer."""
-    body = json.dumps(message).encode()
-    proof = hmac.new(b"this machine only", path.encode() + b"\0" + body, "sha256").hexdigest()
-    with pytest.raises(urllib.error.HTTPError) as refused:
-        urllib.request.urlopen(urllib.request.Request(f"http://{address}{path}", body, {"larder-proof": proof}))
-    return refused.value.read().decode()
-
-
-def test_a_cluster_without_a_key_takes_no_mounts_from_commands_or_peers(larder_on, minio):
+def test_a_cluster_on_loopback_shares_mounts_without_a_given_key(larder_on, minio):
     uri, address = f"s3://{filled(minio, a=b'1')}", f"127.0.0.1:{free_port()}"
     (first := larder_on(minio, {})).start()
     first.cli("mount", "add", "saved", uri, "--shared")
@@ -328,21 +317,20 @@ def test_a_cluster_without_a_key_takes_no_mounts_from_commands_or_peers(larder_o
     first.config = peer_config(address)
     first.start()
     (second := larder_on(minio, {}, config=peer_config(f"127.0.0.1:{free_port()}", address))).start()
-    assert (buckets(first), buckets(second)) == (["saved"], [])
-    assert "needs a cluster key" in refusal(first, "add", "lake", uri)
-    question = {"Test": {"name": "lake", "values": {"name": "lake", "uri": uri}, "force": False}}
-    assert "needs a cluster key" in peer_error(address, "/v1/mount-change", question)
+    assert (buckets(first), buckets(second)) == (["saved"], ["saved"])
 
 
-def test_nodes_that_join_without_mounts_wait_for_the_seed(larder_on, minio):
+def test_nodes_that_join_without_mounts_wait_for_the_seed(larder_on, minio, tmp_path):
+    (key := tmp_path / "key").write_text("0123456789abcdef" * 4)
+    plain = f'key_file = "{key}"\ntls = false\n'
     seed, one, two = (f"127.0.0.1:{free_port()}" for _ in range(3))
-    joiners = [larder_on(minio, {}, config=peer_config(own, other, seed)).spawn() for own, other in [(one, two), (two, one)]]
+    joiners = [larder_on(minio, {}, config=peer_config(own, other, seed) + plain).spawn() for own, other in [(one, two), (two, one)]]
     for node in joiners:
         node.wait_for_log("node is reachable")
     for address in (one, two):
-        assert "has not received any mounts" in peer_error(address, "/v1/mounts", "All")
+        assert "has not received any mounts" in peer_port.post(address, key, "/v1/mounts", "All")[1]
     assert not any(node.ready() for node in joiners)
-    larder_on(minio, {}, config=peer_config(seed) + table("lake", f"s3://{minio.bucket()}", "shared = true")).start()
+    larder_on(minio, {}, config=peer_config(seed) + plain + table("lake", f"s3://{minio.bucket()}", "shared = true")).start()
     for node in joiners:
         until(node.ready)
         assert list(listed(node)) == ["lake"]

@@ -85,4 +85,5 @@ def test_a_wide_read_only_tree_needs_no_request_for_its_times(make_larder, origi
     subprocess.run(["ls", "-l", tree], check=True, capture_output=True)
     assert proxy.requests() == 0
     subprocess.run(["find", tree, "-mtime", "+1"], check=True, capture_output=True)
-    assert proxy.requests() == 150
+    # A listing for each directory, and a HEAD for each file's mode.
+    assert proxy.requests() == 150 + 150
