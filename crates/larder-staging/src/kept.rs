@@ -110,7 +110,7 @@ impl Staging {
         path: &Path,
         reason: &str,
     ) -> Option<PathBuf> {
-        match staged.keep(KeptOrigin { path: path.clone(), why: reason.to_owned() }) {
+        let kept = match staged.keep(KeptOrigin { path: path.clone(), why: reason.to_owned() }) {
             Ok(local_path) => {
                 self.losses.record_kept(staged.path.with_extension(NOTE), path);
                 let shown = local_path.display();
@@ -122,7 +122,9 @@ impl Staging {
                 tracing::error!(%path, %error, "a written file was not uploaded: {reason}");
                 None
             }
-        }
+        };
+        self.announce_stranded();
+        kept
     }
 
     /// Returns where the staged file `name`, written to `path`, is if it was kept aside.

@@ -251,6 +251,7 @@ impl Draft {
     /// Records that the draft's data has not reached `link`, so that the next barrier fails.
     pub fn record_lost_link(&self, link: &Path) {
         self.staging.losses.record(&self.staging.new_path(), link);
+        self.staging.announce_stranded();
     }
 
     /// Keeps the draft aside if it has data to upload.

@@ -63,16 +63,21 @@ impl UploadProgress {
 impl Draft {
     /// Records a failed upload that will be retried after `wait`.
     pub(crate) fn record_failure(&self, error: &Error, wait: Duration) {
-        let now = self.staging.now();
-        let mut state = self.lock();
-        state.progress.last_error = Some(error.to_string());
-        state.progress.next_attempt = Some(UnixMillis::from_system_time(now + wait));
+        self.record_error(error, Some(UnixMillis::from_system_time(self.staging.now() + wait)));
     }
 
     /// Records a failed upload that is not retried until the file changes.
     pub(crate) fn record_permanent_failure(&self, error: &Error) {
+        self.record_error(error, None);
+    }
+
+    fn record_error(&self, error: &Error, next_attempt: Option<UnixMillis>) {
         let mut state = self.lock();
-        (state.progress.last_error, state.progress.next_attempt) = (Some(error.to_string()), None);
+        state.progress.last_error = Some(error.to_string());
+        state.progress.next_attempt = next_attempt;
+        if state.is_stranded() {
+            self.staging.announce_stranded();
+        }
     }
 
     /// Waits until the store has a draft that was closed or synced, and is not queued. If its
@@ -168,6 +173,11 @@ impl DraftState {
     /// Returns whether the draft should be in the store by now, and no upload queue has it.
     pub(crate) fn is_overdue_or_closed(&self) -> bool {
         !self.is_saved() && !self.is_queued() && (self.writers == 0 || self.is_late)
+    }
+
+    /// Returns whether that is so because an upload has failed, or was cut off by a restart.
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.is_overdue_or_closed() && (self.is_late || self.progress.is_refused())
     }
 
     fn not_saved(&self) -> Error {

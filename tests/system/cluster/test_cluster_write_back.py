@@ -61,6 +61,14 @@ def pair(make_cluster, proxy):
     proxy.faults()
 
 
+def is_announced(pair, name):
+    """Whether the reader's barriers over the directory `name` ask the writer."""
+    try:
+        return f"/{name}/" in (pair.reader.state / "peer-queues.json").read_text()
+    except FileNotFoundError:
+        return False
+
+
 def test_every_front_end_of_another_node_sees_a_queued_file(pair, tmp_path):
     s3, cli = pair.reader.s3, pair.reader.cli
 
@@ -209,6 +217,40 @@ def test_a_loss_fails_one_barrier_of_each_node_and_a_stopped_node_fails_none(pai
     (pair.here / pair.new_directory() / "last").write_text("last")
     pair.writer.stop()
     sync(pair.there)
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_failed_write_through_fails_the_barriers_of_another_node(pair, stored, restart):
+    name, other = pair.new_directory(), pair.new_directory()
+    pair.writer.cli("rules", "set", "/lake", "--no-write-back")
+    sync(pair.here)
+    until(lambda: not is_announced(pair, name))
+    pair.refuse("part")
+    assert error_of((pair.here / name / "part").write_text, "pending") is not None
+    if restart:
+        pair.writer.kill()
+        pair.writer.start()
+    until(lambda: is_announced(pair, name))
+    flushed = pair.reader.cli("flush", f"/lake/{name}", check=False)
+    assert flushed.returncode == 6 and f"/lake/{name}/part" in flushed.stderr
+    assert [error_of(sync, pair.there / it) for it in [name, other]] == ["EIO", None]
+    assert error_of((pair.there / name / "_SUCCESS").touch) == "EIO"
+    assert stored(f"{name}/") == {f"{name}/": b""}
+    pair.proxy.faults()
+    until(lambda: error_of(sync, pair.there / name) is None)
+    assert stored(f"{name}/part") == {f"{name}/part": b"pending"}
+
+
+def test_a_file_that_is_set_aside_outside_a_queue_fails_a_barrier_of_another_node(pair, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="aside/results", Body=b"head\n")
+    pair.writer.cli("rules", "set", "/lake", "--no-write-back")
+    results = open(pair.here / "aside/results", "ab", buffering=0)  # noqa: SIM115
+    results.write(b"mine\n")
+    origin.s3.put_object(Bucket=bucket, Key="aside/results", Body=b"theirs\n")
+    assert error_of(results.close) == "ESTALE"
+    until(lambda: settled(pair.writer) and is_announced(pair, "aside"))
+    assert [error_of(sync, it / "aside") for it in [pair.there, pair.there, pair.here, pair.here]] == ["EIO", None] * 2
+    until(lambda: not is_announced(pair, "aside"))
 
 
 def test_a_returning_node_spares_what_a_rerun_has_written_even_with_equal_content(pair, stored):

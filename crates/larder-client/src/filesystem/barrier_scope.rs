@@ -18,7 +18,8 @@ pub enum BarrierKind {
     Flush,
     /// The same on the node with this id. Each loss fails one for each node, and still counts here.
     PeerFlush(u64),
-    /// A marker, which waits only for queued changes. No loss fails it.
+    /// A marker, or the rename or removal of a directory. It waits only for queued changes and
+    /// failed uploads. No loss fails it.
     Marker,
     /// A command that is about to end the server, and reports the losses itself afterwards.
     Stop,
@@ -74,7 +75,8 @@ pub trait UnsavedChanges: Debug + Send + Sync {
     /// Fails with `Unavailable` if `barrier` must report a lost change.
     async fn report_losses(&self, barrier: &Barrier) -> Result<()>;
 
-    /// Returns the losses that this node has not reported, and the changes without a mount.
+    /// Returns the failed uploads outside a queue, the losses that this node has not reported, and
+    /// the changes without a mount.
     async fn stranded(&self) -> Result<Vec<StrandedChange>>;
 }
 
@@ -84,7 +86,7 @@ pub trait PeerBarriers: Debug + Send + Sync {
     /// Returns the id of this node.
     fn node(&self) -> u64;
 
-    /// Passes `barrier` on each node that has announced a queue there.
+    /// Passes `barrier` on each node that has announced a queue or a stranded change there.
     ///
     /// Fails with `Unavailable` if it fails on one of them, or one stays silent.
     async fn pass(&self, barrier: PeerBarrier) -> Result<()>;
@@ -92,6 +94,9 @@ pub trait PeerBarriers: Debug + Send + Sync {
     /// Tells the other nodes where this one has nothing queued any more, so that their barriers
     /// do not depend on it.
     async fn withdraw_idle(&self);
+
+    /// Tells the other nodes where this one has stranded changes, so that their barriers ask it.
+    async fn announce_stranded(&self);
 }
 
 impl BarrierKind {

@@ -69,6 +69,13 @@ impl Filesystem {
         Ok(stranded)
     }
 
+    /// Makes the barriers of the other nodes ask this one about its stranded changes.
+    pub async fn announce_stranded(&self) {
+        if let Some(peers) = self.mounts.queues.peer_barriers() {
+            peers.announce_stranded().await;
+        }
+    }
+
     /// Returns the barrier of a flush at and below `top`.
     pub fn barrier_at(&self, top: &Path) -> Result<Barrier> {
         Ok(Barrier::at(BarrierKind::Flush, &self.mount(&top.mount)?, &top.key, &self.mounts()))

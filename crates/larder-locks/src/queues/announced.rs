@@ -84,6 +84,15 @@ impl AnnouncedDirectories {
         self.has_changed.send_replace(());
     }
 
+    /// Like [`Self::insert_silent`], for one that the holder itself has just sent.
+    pub(super) fn insert_stranded(&mut self, node: u64, directory: &str, now: Duration) {
+        match self.directories.get_mut(directory).and_then(|it| it.get_mut(&node)) {
+            Some(known) if known.is_current(now) => {}
+            Some(known) => *known = Announced { heard: now, is_queuing: false },
+            None => self.insert_silent(node, directory, now),
+        }
+    }
+
     pub(super) fn remove(&mut self, node: u64, directory: &str) {
         self.remove_if_older(node, directory, Duration::MAX);
     }

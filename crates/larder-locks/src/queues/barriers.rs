@@ -14,11 +14,11 @@ use std::{
 use futures::future::{join_all, try_join_all};
 use larder_async_trait::async_trait;
 use larder_client::{
-    Filesystem, directory_part,
+    Filesystem,
     filesystem::{PeerBarrier, PeerBarriers},
 };
 use larder_core::{
-    Error, Result,
+    Error, Result, TaskKind,
     request::{Wait, waiting},
 };
 use tokio::sync::watch;
@@ -52,6 +52,12 @@ impl PeerBarriers for BarrierRoute {
         let Some(exchange) = self.0.upgrade() else { return };
         exchange.own.lock().close_idle(exchange.members.now());
         waiting(Wait::Peer, exchange.withdraw_closed()).await;
+        waiting(Wait::Peer, exchange.repeat_stranded()).await;
+    }
+
+    async fn announce_stranded(&self) {
+        let Some(exchange) = self.0.upgrade() else { return };
+        exchange.announce_stranded().await;
     }
 }
 
@@ -64,8 +70,10 @@ impl QueueExchange {
 
     /// Begins to answer the other nodes. Call it once `filesystem` knows all changes that a
     /// previous process has left, because an unknown directory then counts as stored.
-    pub fn begin_answering(&self, filesystem: &Arc<Filesystem>) {
+    pub fn begin_answering(self: &Arc<Self>, filesystem: &Arc<Filesystem>) {
         self.filesystem.get_or_init(|| Arc::downgrade(filesystem));
+        let exchange = Arc::clone(self);
+        TaskKind::Recovery.spawn(async move { exchange.announce_stranded().await });
     }
 
     /// Returns the directories in which other nodes may have changes that the store lacks.
@@ -110,7 +118,7 @@ impl QueueExchange {
                 RecallOutcome::Silent if self.drop_former_members().contains(&holder) => continue,
                 RecallOutcome::Silent if heard + SILENCE_MAX <= self.members.now() => {
                     return Err(Error::unavailable(format!(
-                        "node {holder:016x} has queued changes in {first} and does not respond; \
+                        "node {holder:016x} has unsaved changes in {first} and does not respond; \
                          bring it back, or give its changes up with `larder forget {holder:016x}`"
                     )));
                 }
@@ -132,7 +140,12 @@ impl QueueExchange {
         }
         let _turn = self.announcing_turn.lock().await;
         let closed = self.own.lock().take_closed();
-        let directories = self.settled(closed).await;
+        self.withdraw_settled(closed).await;
+    }
+
+    /// Withdraws those of `directories` that are settled. The caller has the turn to announce.
+    pub(super) async fn withdraw_settled(&self, directories: Vec<String>) {
+        let directories = self.settled(directories).await;
         if directories.is_empty() {
             return;
         }
@@ -153,21 +166,12 @@ impl QueueExchange {
         if directories.is_empty() {
             return directories;
         }
-        let Some(stranded) = self.stranded_directories().await else { return Vec::new() };
+        let found = self.stranded_directories().await;
+        // A change whose directory is unknown may be in any of them.
+        let stranded: Option<BTreeSet<String>> = found.and_then(|it| it.into_iter().collect());
+        let Some(stranded) = stranded else { return Vec::new() };
         directories.retain(|uri| !stranded.contains(uri));
         directories
-    }
-
-    /// Returns the URIs of the directories with stranded changes, or `None` if one is unknown.
-    async fn stranded_directories(&self) -> Option<BTreeSet<String>> {
-        let filesystem = self.filesystem.get()?.upgrade()?;
-        let mut directories = BTreeSet::new();
-        for change in filesystem.stranded_changes().await.ok()? {
-            let path = change.path?;
-            let uri = filesystem.mount(&path.mount).ok()?.store_uri(&path.key);
-            directories.insert(directory_part(uri.trim_end_matches('/')).to_owned());
-        }
-        Some(directories)
     }
 
     /// Asks the holders of expired announcements whether those still count. This node may have

@@ -34,6 +34,7 @@ use super::{
         NodeDirectories, QueueMessage, Recall, RecallReply,
     },
     own::OwnDirectories,
+    stranded::StrandedDirectories,
 };
 use crate::{
     names::{Holder, Members},
@@ -71,6 +72,7 @@ pub struct QueueExchange {
     pub(super) route: OnceLock<Arc<dyn PeerBarriers>>,
     hosts: Mutex<Vec<Weak<dyn QueueHost>>>,
     pub(super) own: Mutex<OwnDirectories>,
+    pub(super) stranded: StrandedDirectories,
     pub(super) announced: RwLock<AnnouncedDirectories>,
     pub(super) announcing_turn: tokio::sync::Mutex<()>,
     /// Until when this node may lack announcements, which a previous process has received.
@@ -99,6 +101,7 @@ impl QueueExchange {
             claims,
             hosts: Mutex::default(),
             own: Mutex::default(),
+            stranded: StrandedDirectories::default(),
             announced: RwLock::default(),
             filesystem: OnceLock::new(),
             route: OnceLock::new(),
@@ -182,6 +185,10 @@ impl QueueExchange {
                 self.record(&announcement);
                 encode(&())
             }
+            QueueMessage::AnnounceStranded(announcement) => {
+                self.record_stranded(&announcement);
+                encode(&())
+            }
             QueueMessage::WithdrawDirectories(NodeDirectories { node, directories }) => {
                 directories.iter().for_each(|uri| self.announced.write().remove(node, uri));
                 encode(&())
@@ -256,7 +263,11 @@ impl QueueExchange {
     /// A node that has just stopped responding still has current announcements, so all are listed.
     fn known_directories(&self) -> KnownDirectories {
         let own = self.own.lock().announced().cloned().collect();
-        KnownDirectories { own, others: self.peer_directories() }
+        let mut others = self.peer_directories();
+        if !self.stranded.is_empty() {
+            others.push(NodeDirectories { node: self.node(), directories: self.stranded.to_vec() });
+        }
+        KnownDirectories { own, others }
     }
 
     fn record(self: &Arc<Self>, announcement: &Announcement) {
@@ -340,7 +351,7 @@ impl QueueExchange {
         }
     }
 
-    /// Runs until no node queues anything.
+    /// Runs until no node announces anything.
     async fn maintain(self: Arc<Self>) {
         loop {
             let due = self.members.now() + ANNOUNCEMENT_INTERVAL;
@@ -351,6 +362,7 @@ impl QueueExchange {
                 self.announce(self.members.responding(), directories, false).await;
             }
             drop(turn);
+            self.repeat_stranded().await;
             self.review_expired().await;
             self.members.sleep(due.saturating_sub(self.members.now())).await;
             let recalled = self.own.lock().sweep(self.members.now());
@@ -358,7 +370,9 @@ impl QueueExchange {
                 TaskKind::Upload.spawn(Arc::clone(&self).drain(uri));
             }
             let mut is_maintained = self.is_maintained.lock();
-            *is_maintained = !self.announced.read().is_empty() || !self.own.lock().is_empty();
+            *is_maintained = !self.announced.read().is_empty()
+                || !self.own.lock().is_empty()
+                || !self.stranded.is_empty();
             if !*is_maintained {
                 return;
             }

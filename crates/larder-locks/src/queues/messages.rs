@@ -18,6 +18,8 @@ pub(super) const SUSPENSION: Duration = Duration::from_secs(10);
 pub(super) enum QueueMessage {
     /// To all members. The reply is `null`.
     AnnounceDirectories(Announcement),
+    /// To all members: their barriers must ask about these directories. The reply is `null`.
+    AnnounceStranded(NodeDirectories),
     /// To all members: the store has all that was queued in these directories. The reply is `null`.
     WithdrawDirectories(NodeDirectories),
     /// To the holder of expired announcements. The reply lists those that it withdraws.
@@ -68,7 +70,8 @@ pub struct NodeDirectories {
 pub(super) struct KnownDirectories {
     /// Those in which it queues.
     pub(super) own: Vec<String>,
-    /// Those of other nodes, which may be unable to answer for themselves.
+    /// Those that count only for barriers: its own with stranded changes, and those of other nodes,
+    /// which may be unable to answer for themselves.
     pub(super) others: Vec<NodeDirectories>,
 }
 

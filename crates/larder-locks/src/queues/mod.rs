@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `exchange` | sends and answers the messages |
 //! | `barriers` | takes barriers to the holders, and ends their announcements |
+//! | `stranded` | announces failed uploads and losses, for the barriers of other nodes |
 //! | `own` | the directories in which this node queues, without I/O |
 //! | `announced` | those in which other nodes do, without I/O |
 //! | `messages` | the protocol and its times |
@@ -19,5 +20,6 @@ mod barriers;
 mod exchange;
 mod messages;
 mod own;
+mod stranded;
 
 pub use exchange::{QueueExchange, QueueHost};

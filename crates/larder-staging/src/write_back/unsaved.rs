@@ -6,14 +6,26 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use larder_async_trait::async_trait;
-use larder_client::filesystem::{Barrier, StrandedChange, UnsavedChanges};
+use larder_client::filesystem::{Barrier, BarrierKind, StrandedChange, UnsavedChanges};
 use larder_core::{
-    Result,
+    Result, TaskKind,
     request::{Wait, waiting},
 };
 
-use super::queue::{EntryId, UploadQueue};
-use crate::drafts::Drafts;
+use super::{
+    order::is_marker,
+    queue::{EntryId, UploadQueue},
+};
+use crate::{draft::Draft, drafts::Drafts, staging::Staging};
+
+impl Staging {
+    /// Tells the other nodes, in the background, that a change is stranded here.
+    pub(crate) fn announce_stranded(&self) {
+        let filesystem = Arc::clone(&self.filesystem);
+        let announce = async move { filesystem.announce_stranded().await };
+        TaskKind::Upload.spawn_on(&self.runtime, announce);
+    }
+}
 
 #[async_trait]
 impl UnsavedChanges for Drafts {
@@ -27,7 +39,7 @@ impl UnsavedChanges for Drafts {
         let queues = group_by_queue(entries);
         let queued = join_all(queues.iter().map(|(queue, ids)| queue.wait_for(ids)));
         waiting(Wait::Store, queued).await.into_iter().collect::<Result<()>>()?;
-        drafts.retain(|it| barrier.kind.awaits_closed_files() && it.lock().is_overdue_or_closed());
+        drafts.retain(|it| is_awaited(it, barrier.kind));
         let closed = join_all(drafts.iter().map(|it| it.wait_until_saved()));
         waiting(Wait::Store, closed).await.into_iter().collect()
     }
@@ -37,7 +49,10 @@ impl UnsavedChanges for Drafts {
     }
 
     async fn stranded(&self) -> Result<Vec<StrandedChange>> {
-        let mut paths = self.staging.losses.paths();
+        // Before the losses, because a failed upload can become one.
+        let failed = self.all().into_iter().filter(|it| it.lock().is_stranded());
+        let mut paths = Vec::from_iter(failed.map(|it| Some(it.path())));
+        paths.extend(self.staging.losses.paths());
         if self.staging.queues.mounts().iter().any(|it| {
             self.staging.filesystem.mount(it).is_err() && self.staging.has_queued_files(it)
         }) {
@@ -45,6 +60,16 @@ impl UnsavedChanges for Drafts {
         }
         Ok(paths.into_iter().map(|path| StrandedChange { path }).collect())
     }
+}
+
+/// Returns whether a barrier waits for a draft outside the upload queues.
+fn is_awaited(draft: &Draft, kind: BarrierKind) -> bool {
+    let state = draft.lock();
+    if kind == BarrierKind::Marker {
+        // The markers of two nodes must not wait for each other.
+        return state.is_stranded() && !is_marker(state.path.key.as_str(), state.stat.length);
+    }
+    kind.awaits_closed_files() && state.is_overdue_or_closed()
 }
 
 fn group_by_queue(
