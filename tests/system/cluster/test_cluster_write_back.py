@@ -190,6 +190,20 @@ def test_a_silent_node_fails_the_barriers_over_its_queue_until_it_returns(pair, 
     assert stored(f"{name}/part") == {f"{name}/part": b"queued"}
 
 
+def test_a_directory_is_not_removed_beside_the_queue_of_a_silent_node(pair, stored):
+    name, other = pair.new_directory(), pair.new_directory()
+    sync(pair.here)
+    pair.queue(f"{name}/part", "queued")
+    pair.writer.process.send_signal(signal.SIGSTOP)
+    try:
+        assert error_of((pair.there / name).rmdir) == "EIO"
+        (pair.there / other).rmdir()
+    finally:
+        pair.writer.process.send_signal(signal.SIGCONT)
+    until(lambda: error_of(sync, pair.there / name) is None)
+    assert stored(f"{name}/part") == {f"{name}/part": b"queued"}
+
+
 @FULL
 def test_a_lost_queue_counts_after_a_restart_and_on_a_new_node_until_it_is_forgotten(pair):
     name = pair.new_directory()

@@ -188,6 +188,8 @@ impl Vfs {
         if self.versions.has_unsaved_entries(&directory).await? {
             return Err(not_empty(&directory));
         }
+        // The queue of a silent node would bring the directory back.
+        Box::pin(self.names.recall_below(&directory)).await?;
         Box::pin(self.names.directories.keep(&location.directory, &location.file)).await?;
         // A background task may be writing this directory's marker.
         let _lock = self.names.directories.lock_marker(&directory).await;

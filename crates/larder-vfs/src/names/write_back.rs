@@ -53,8 +53,8 @@ impl Names {
         self.namespace.filesystem.recall(own, scope).await
     }
 
-    /// Like [`Self::recall`], for all that is below `directory`, which is about to be renamed or
-    /// marked as complete. So this also fails if a silent node has a queue there.
+    /// Like [`Self::recall`], for all that is below `directory`, which is about to be renamed,
+    /// removed or marked as complete. So this also fails if a silent node has a queue there.
     pub(crate) async fn recall_below(&self, directory: &Path) -> Result<()> {
         let own = self.drafts.as_deref().map(|it| it as &dyn QueuedUploads);
         self.namespace.filesystem.recall_complete(own, directory).await
