@@ -109,8 +109,9 @@ pub(crate) struct JobArgs {
     /// back it up, even if it loses any other attribute.
     #[arg(long, help_heading = COPY)]
     pub(crate) drop_protection: bool,
-    /// Preserve symbolic links. Otherwise those in a local directory are followed, and a link that
-    /// is stored as an object is downloaded as a file that names its target.
+    /// Preserve symbolic links, as `mv -r` always does. Otherwise those in a local directory are
+    /// followed, and a link that is stored as an object is downloaded as a file that names its
+    /// target.
     #[arg(long, help_heading = COPY)]
     links: bool,
     /// Save destination files to this directory before replacing or removing them.

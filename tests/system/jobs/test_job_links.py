@@ -106,19 +106,22 @@ def test_a_tree_with_links_is_moved_whole(places, local):
     (top / "hard").mkdir()
     for at in range(40):
         os.link(top / f"blobs/{at}", top / f"hard/{at}")
+    before = tree(top)
     places.run(f"mv -r {name} /lake/d")
-    names = {f"{it}/{at}": str(at) for it in ("blobs", "soft", "hard", "a/dir") for at in range(40)}
-    assert places.objects("d/") == {**names, "z": "0", "out/kept": "outside"}
+    assert places.objects("d/") == {key: text.removeprefix("->") for key, text in before.items()}
     assert tree(top) == {} and tree(top.parent / "out") == {"kept": "outside"}
 
 
-def test_a_move_keeps_the_links_that_it_could_not_follow(places, local):
+def test_a_move_keeps_links_as_links(places, local):
     name, top = local
-    links = {"file": "->unmounted/a", "directory": "->unmounted", "loop": "->."}
-    plant(top, {"plain": "1", **links})
-    places.put({"d/file": "another", "d/directory/a": "another", "d/loop/a": "another"})
-    assert "3 files failed" in places.run(f"mv -r {name} /lake/d", code=1)
-    assert tree(top) == links
+    files = {**LINKED, "loop": "->."}
+    plant(places.disk / "first", files)
+    places.run("mv -r /disk/first /disk/second")
+    assert tree(places.disk / "second") == files
+    places.run("mv -r /disk/second /lake/d")
+    places.run(f"mv -r /lake/d {name}")
+    assert tree(top) == files and places.objects() == {}
+    assert tree(places.disk / "first") == tree(places.disk / "second") == {}
 
 
 def test_hard_links_at_the_destination_are_no_other_writer(places, local):

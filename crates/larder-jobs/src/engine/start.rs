@@ -76,6 +76,13 @@ impl JobSpec {
         self
     }
 
+    /// Makes a move preserve symbolic links, which it would destroy by following them. The option
+    /// is stored with the job, so a move that 0.5.0 has started resumes as it began.
+    fn with_implied_options(mut self) -> Self {
+        self.options.links |= matches!(self.work, JobKind::Copy(CopySpec { moves: true, .. }));
+        self
+    }
+
     /// Validates the spec as far as possible without contacting a store.
     ///
     /// Fails with `Invalid`, with a one-line message.
@@ -154,7 +161,7 @@ impl Jobs {
         spec: JobSpec,
         schedule: Option<String>,
     ) -> Result<JobReport> {
-        let spec = spec.with_directory_paths();
+        let spec = spec.with_directory_paths().with_implied_options();
         spec.validate()?;
         let is_confirmed = spec.is_confirmed;
         let scheduler = &self.0;

@@ -94,6 +94,13 @@ impl Copier {
             return Ok(Vec::new());
         }
         let copy = Entry { key: copy.key.clone(), status: self.to.full_status(copy).await? };
+        if self.task.options.links && from.status.is_link() && !copy.status.is_link() {
+            return Err(Error::unsupported(
+                "the destination has not kept the symbolic link as a link; choose another \
+                 destination, or exclude the link",
+            )
+            .permanent());
+        }
         let Comparison { missing, dropped, .. } = self.carrier.compare(from, &copy).await?;
         // The first round has copied each file that differed. Only these attributes of an object
         // can change without a new timestamp.
@@ -162,8 +169,9 @@ impl Copier {
         Ok(())
     }
 
-    /// Like `is_copied`, for a link that was copied by following it. The move may already have
-    /// removed the link's target, but only if the target was copied under its own name.
+    /// Like `is_copied`, for a link that was copied by following it, as only the moves that 0.5.0
+    /// has started do. The move may already have removed the link's target, but only if the target
+    /// was copied under its own name.
     async fn is_target_copied(
         &self,
         link: &Entry,

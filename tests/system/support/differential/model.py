@@ -121,7 +121,7 @@ class Transfer:
             past = memory.snapshots[command.snapshot]
             self.source = read_source(past, layout, command.destination, follows_links=True)
         else:
-            self.source = read_source(world, layout, command.source, not command.links)
+            self.source = read_source(world, layout, command.source, not command.keeps_links)
         self.taken = {
             name: taken for name in self.source.files if (taken := self.is_taken(name)) != NO
         }
@@ -196,7 +196,7 @@ class Transfer:
     def copies_of(self, new, old):
         is_bucket = self.command.destination.is_bucket
         if new.kind == LINK:
-            stays_link = is_bucket or self.command.links
+            stays_link = is_bucket or self.command.keeps_links
             return [Entry(LINK if stays_link else FILE, new.data)]
         if self.is_restore:
             return [new]

@@ -31,7 +31,7 @@ def run(root, world, command):
     os.makedirs(f"{scratch.root}to")
     for name, entry in below(world, command.destination.key).items():
         scratch.apply(Edit(f"to/{name}", entry))
-    arguments = ["--recursive", "--checksum", "--perms", "-l" if command.links else "-L"]
+    arguments = ["--recursive", "--checksum", "--perms", "-l" if command.keeps_links else "-L"]
     arguments += ["--delete"] * command.delete + [f"--exclude={it}" for it in command.exclude]
     if command.include:
         arguments += [f"--include={it}{'**' * it.endswith('/')}" for it in command.include]

@@ -104,6 +104,10 @@ class Command:
     by_cli: bool = False
 
     @property
+    def keeps_links(self):
+        return self.links or self.verb == "mv"
+
+    @property
     def has_size_filter(self):
         return self.min_size is not None or self.max_size is not None
 
