@@ -202,6 +202,28 @@ def test_a_marker_is_moved_to_a_directory_whose_files_are_excluded(places):
     assert places.objects() == {} and tree(places.here) == {"e/tmp/x": "2", "f": "1"}
 
 
+@pytest.mark.parametrize(("lost", "given"), [("tags", {"Tagging": "team=a"}), ("user metadata", {"Metadata": {"team": "a"}})])
+def test_a_move_drops_the_attributes_of_a_marker_only_on_request(places, local, lost, given):
+    name, top = local
+    places.put({"s/e/": ""}, **given)
+    places.put({"s/e/f": "1"})
+    places.run("mv -r /lake/s /lake/d")
+    told = places.run(f"mv -r /lake/d {name}", code=1)
+    assert lost in told and "--drop-protection" in told and places.objects() == {"d/e/": ""}
+    assert lost in places.run(f"mv -r --drop-protection /lake/d {name}")
+    assert places.objects() == {} and tree(top) == {"e/f": "1"}
+
+
+def test_the_ordinary_metadata_of_a_marker_stops_no_move(places, local):
+    name, top = local
+    times = dict.fromkeys(["atime", "btime", "ctime", "mtime"], "1700000000")
+    metadata = {"mode": "16877", "uid": "1000", "gid": "1000", "larderposix": "mode,uid,gid", **times}
+    places.put({"d/": "", "d/e/": ""}, Metadata=metadata, ContentType="application/x-directory")
+    places.put({"d/e/f": "1"})
+    places.run(f"mv -r /lake/d {name}")
+    assert places.objects() == {} and tree(top) == {"e/f": "1"}
+
+
 def test_a_move_keeps_what_minio_hides_beside_a_marker(places):
     places.put({"d/a/": "", "d/a": "hides all below"})
     plant(places.here, {"a/b/c": "precious"})

@@ -4,7 +4,7 @@
 
 use larder_core::{
     Attribute, Attributes, FileStatus, PosixMetadata, Result,
-    attribute::{Carried, Distance, Lookups, Route, StoreFamily},
+    attribute::{Carried, Distance, Lookups, Route, StoreDefaults, StoreFamily},
 };
 use larder_ufs::metadata::{is_file, is_same_date, missing_metadata, mtime, surplus_metadata};
 
@@ -23,6 +23,20 @@ const USER_BYTES_MAX: usize = 2 << 10;
 const POSIX_BYTES: usize = "x-amz-meta-mtime1700000000.123456789x-amz-meta-mode0100644".len();
 /// The mode that a file has if its store records none.
 const DEFAULT_MODE: u16 = 0o644;
+/// The attributes that a directory marker may lose in a move. Every marker has a mode and a time,
+/// and the others concern content, of which it has none.
+const ORDINARY_MARKER_ATTRIBUTES: [Attribute; 7] = [
+    Attribute::Permissions,
+    Attribute::ModificationTime,
+    Attribute::ContentHeaders,
+    Attribute::Expires,
+    Attribute::StorageClass,
+    Attribute::Encryption,
+    Attribute::Lock,
+];
+/// The other user metadata that Larder, s3fs, rclone and Azure write to markers by themselves.
+const ORDINARY_MARKER_METADATA: [&str; 7] =
+    ["uid", "gid", "atime", "btime", "ctime", "md5chksum", "hdi_isfolder"];
 
 /// Carries attributes from a task's source to its destination.
 #[derive(Debug)]
@@ -167,6 +181,42 @@ impl Carrier {
         }
         let surplus = surplus_metadata(&name, &self.route, &carried.attributes, &found);
         Ok(Comparison { missing, surplus, dropped: carried.dropped })
+    }
+
+    /// Returns the attributes that somebody gave to a directory marker, and that its copy lacks.
+    /// The marker must have its full metadata.
+    pub(crate) async fn lost_by_marker(&self, marker: &Entry) -> Result<Vec<Attribute>> {
+        // A local directory has no marker object. `prepare_directories` checks its attributes.
+        if self.task.from.is_directory() {
+            return Ok(Vec::new());
+        }
+        let mut chosen = attributes_of(&marker.status);
+        if self.route.from == StoreFamily::S3 || chosen.has(Attribute::Tags) {
+            chosen.absorb(&self.look_up_with(marker, true).await?);
+        }
+        for kind in ORDINARY_MARKER_ATTRIBUTES {
+            chosen.remove(kind);
+        }
+        chosen.user.retain(|(name, _)| {
+            !ORDINARY_MARKER_METADATA.iter().any(|it| it.eq_ignore_ascii_case(name))
+        });
+        if !Attribute::ALL.into_iter().any(|kind| chosen.has(kind)) {
+            return Ok(Vec::new());
+        }
+        let carried = self.route.carry(chosen, &StoreDefaults::default(), self.task.clock.now())?;
+        // A mount's root cannot have a marker.
+        let is_mount_root = marker.key.is_empty() && self.to.is_mount_root();
+        let copy = if is_mount_root { None } else { self.to.stat(&marker.key).await? };
+        let found = match &copy {
+            Some(copy) => self.attributes_of_copy(copy, &carried).await?,
+            None => Attributes::default(),
+        };
+        let mut lost = carried.missing_in(&found);
+        lost.extend(missing_metadata(&self.to.name(&marker.key), &carried.attributes, &found));
+        lost.extend(carried.dropped);
+        lost.sort_unstable();
+        lost.dedup();
+        Ok(lost)
     }
 
     /// Compares mode and time. Time counts only for a move, after which the copy alone has it.

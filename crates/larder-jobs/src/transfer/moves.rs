@@ -73,12 +73,8 @@ impl Copier {
         }
         self.overlap.ensure_distinct().await?;
         if let Some(now) = source.stat_unchanged(from).await? {
-            if let Some(copy) = &item.to {
-                count_dropped(
-                    &mut counters,
-                    &Box::pin(self.lost_attributes(&now, copy)).await.map_err(kept)?,
-                );
-            }
+            let lost = Box::pin(self.lost_attributes(&now, item.to.as_ref())).await;
+            count_dropped(&mut counters, &lost.map_err(kept)?);
             let copied = Validator::new(now.status.version.clone(), None);
             source.remove(&now, RemovalCondition::Unchanged(copied)).await?;
         }
@@ -89,10 +85,12 @@ impl Copier {
     /// Returns the attributes that go with the source because the destination cannot hold them.
     ///
     /// Fails if there are any without `--drop-protection`, or if the source has gained one since.
-    async fn lost_attributes(&self, from: &Entry, copy: &Entry) -> Result<Vec<Attribute>> {
+    async fn lost_attributes(&self, from: &Entry, copy: Option<&Entry>) -> Result<Vec<Attribute>> {
         if from.is_marker() {
-            return Ok(Vec::new());
+            let lost = self.carrier.lost_by_marker(from).await?;
+            return self.carrier.route.check_losses(&lost).map(|()| lost);
         }
+        let Some(copy) = copy else { return Ok(Vec::new()) };
         let copy = Entry { key: copy.key.clone(), status: self.to.full_status(copy).await? };
         if self.task.options.links && from.status.is_link() && !copy.status.is_link() {
             return Err(Error::unsupported(
