@@ -41,7 +41,7 @@ use crate::{
     key::ClusterKey,
     nodes::Cluster,
     piece_server::PieceServer,
-    protocol::{PROTOCOL, Refusal, request_purpose},
+    protocol::{PROTOCOL, Refusal, TLS_MISMATCH, request_purpose},
     response::{Body, error_response, json_response, parse, status_code},
     sendfile::{SendfileQueue, SendfileStream},
     timing,
@@ -201,7 +201,6 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
         let _ = stream.set_nodelay(true);
         let server = Arc::clone(&server);
         let tls = tls.clone();
-        let must_encrypt = server.nodes.settings.tls;
         let service = move |sendfile: Option<SendfileQueue>| {
             service_fn(move |request| {
                 let server = Arc::clone(&server);
@@ -227,7 +226,7 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
                     }
                     Ok(Err(_)) | Err(_) => Ok(()),
                 },
-                Some(false) if !must_encrypt => {
+                Some(false) => {
                     let sendfile = SendfileQueue::default();
                     let queue = sendfile.clone();
                     let stream = TokioIo::new(SendfileStream { socket: stream, queue });
@@ -235,7 +234,7 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, server: Arc<PeerServer>)
                         builder.writev(true).serve_connection(stream, service(Some(sendfile)));
                     watcher.watch(connection).await
                 }
-                Some(false) | None => Ok(()),
+                None => Ok(()),
             };
             if let Err(error) = ended {
                 tracing::debug!(%error, "peer connection closed with an error");
@@ -258,7 +257,12 @@ impl PeerServer {
         request: Request<Incoming>,
         sendfile: Option<SendfileQueue>,
     ) -> Response<Body> {
+        // Only a plain connection can use `sendfile`.
+        let is_encrypted = sendfile.is_none();
         let mut response = match number_in(request.headers(), PROTOCOL_NUMBER) {
+            Some(PROTOCOL) if is_encrypted != self.nodes.settings.tls => {
+                error_response(TLS_MISMATCH, "this node has a different value of cluster.tls")
+            }
             Some(PROTOCOL) => self.authenticate_and_answer(request, sendfile).await,
             other => {
                 let why = Refusal::Protocol(other);

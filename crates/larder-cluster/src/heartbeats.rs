@@ -97,12 +97,16 @@ impl Cluster {
             self.members_mut().mark_twin_stopped(address);
         }
         let refusal = response.as_ref().err().and_then(Refusal::of);
+        let earlier = self.members().refused.get(address).map(|it| it.refusal);
         self.members_mut().set_refusal(address, refusal, self.settings.clock.elapsed());
         match &response {
             Ok(()) => self.has_warned.store(false, Ordering::Relaxed),
             Err(error) if error.kind() == ErrorKind::Exhausted => {}
             Err(error) if !self.mark_away(address) && !is_twin => {
                 self.warn_once(&format!("cannot join the node at {address}: {error}"));
+            }
+            Err(error) if refusal.is_some() && refusal != earlier => {
+                tracing::warn!(%error, address, "node is not accepted as a peer");
             }
             Err(_) => {}
         }

@@ -50,7 +50,7 @@ use crate::{
     key::ClusterKey,
     members::Membership,
     piece_stream::PieceStream,
-    protocol::{PROTOCOL, Refusal, request_purpose},
+    protocol::{PROTOCOL, Refusal, TLS_MISMATCH, request_purpose},
     report::report,
     roster_file::RosterFile,
     tls::{ClusterTls, is_key_mismatch},
@@ -75,7 +75,7 @@ pub struct ClusterSettings {
     pub roster_file: PathBuf,
     /// The cluster key.
     pub key: ClusterKey,
-    /// Whether to encrypt outgoing requests and reject unencrypted incoming ones.
+    /// Whether requests are encrypted. Incoming requests of the other kind are refused.
     pub tls: bool,
     /// The time source.
     pub clock: Clock,
@@ -231,6 +231,10 @@ impl Cluster {
         if protocol != Some(PROTOCOL) {
             self.mark_away(address);
             return Err(Refusal::Protocol(protocol).into());
+        }
+        if reply.status() == TLS_MISMATCH {
+            self.mark_away(address);
+            return Err(Refusal::Tls(!self.settings.tls).into());
         }
         let reply_proof =
             reply.headers().get(PROOF).and_then(|reply_proof| reply_proof.to_str().ok());

@@ -8,11 +8,15 @@
 
 use std::{error::Error as _, fmt};
 
+use http::StatusCode;
 use larder_core::Error;
 
 /// The number of the peer protocol. Raise it with every change of a message, or of its meaning,
 /// that a node of the previous release would not handle correctly.
 pub(crate) const PROTOCOL: u32 = 1;
+
+/// The status with which a node refuses a request whose encryption differs from its own.
+pub(crate) const TLS_MISMATCH: StatusCode = StatusCode::UPGRADE_REQUIRED;
 
 /// Why the process at an address is not accepted as a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +25,8 @@ pub(crate) enum Refusal {
     Key,
     /// It has this protocol number, or names none.
     Protocol(Option<u32>),
+    /// It has this value of `cluster.tls`, and this node has the other.
+    Tls(bool),
 }
 
 /// Returns the purpose under which a request to `route` is signed.
@@ -48,6 +54,12 @@ impl fmt::Display for Refusal {
             Self::Key => f.write_str(
                 "it has a different cluster key; give all nodes the same key and release, and \
                  restart all nodes together",
+            ),
+            Self::Tls(its) => write!(
+                f,
+                "it has cluster.tls = {its}, but this node has {}; give all nodes the same value, \
+                 and restart all nodes together",
+                !its
             ),
             Self::Protocol(number) => {
                 match number {

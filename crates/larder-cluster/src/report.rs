@@ -54,7 +54,7 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
             .into_iter()
             .chain(members.isolation().map(str::to_owned))
             .chain(members.disconnection.clone())
-            .chain(seeds_of_another_protocol(members))
+            .chain(refused_seeds(members))
             .collect(),
         ..of(&members.me, &members.about)
     };
@@ -88,13 +88,13 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
 fn refusal_warning(members: &Membership, address: &str) -> Option<String> {
     Some(match members.refused.get(address)?.refusal {
         key @ Refusal::Key => format!("{key}; if another program now uses its address, forget it"),
-        protocol @ Refusal::Protocol(_) => protocol.to_string(),
+        other @ (Refusal::Protocol(_) | Refusal::Tls(_)) => other.to_string(),
     })
 }
 
-/// Describes the nodes of another protocol that have no line of their own, because this node has
-/// never met them.
-fn seeds_of_another_protocol(members: &Membership) -> impl Iterator<Item = String> {
+/// Describes the nodes of another protocol or `cluster.tls` that have no line of their own, because
+/// this node has never met them.
+fn refused_seeds(members: &Membership) -> impl Iterator<Item = String> {
     let strangers = members.refused.iter().filter(|(address, refused)| {
         refused.refusal != Refusal::Key && !members.is_on_roster(address)
     });
@@ -120,7 +120,7 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
         if called.is_some_and(|called| now.saturating_sub(called) <= DISAGREES_MAX) {
             differs.push(format!(
                 "it can reach this node, but this node cannot reach it at {}; check that the \
-                 port is open, the address is correct, and both have the same cluster.tls",
+                 port is open and the address is correct",
                 peer.member.address
             ));
         }

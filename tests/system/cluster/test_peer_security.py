@@ -139,6 +139,21 @@ def test_a_member_with_another_protocol_is_refused_both_ways_and_is_away(make, n
     assert UPGRADE_STEP not in status(node)
 
 
+def test_nodes_that_differ_in_tls_name_the_cause(make):
+    cluster = make(2)
+    encrypted, plain = cluster.nodes
+    plain.stop()
+    plain.config = plain.config.replace("[cluster]\n", "[cluster]\ntls = false\n")
+    plain.start()
+    cluster.tls = False
+    newcomer = cluster.add()
+    for node, its in (encrypted, "false"), (plain, "true"), (newcomer, "true"):
+        cause = f"it has cluster.tls = {its}"
+        until(lambda node=node, cause=cause: cause in status(node))
+        node.wait_for_log(cause)
+    assert others(encrypted) == ["away"]
+
+
 def test_a_member_runs_alone_only_after_it_has_left(make):
     cluster = make(2)
     node = cluster.nodes[1]
