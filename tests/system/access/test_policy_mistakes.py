@@ -62,6 +62,19 @@ def test_only_a_restriction_that_matches_nothing_is_refused(node, tmp_path):
         assert done.returncode == 0 and (expected in done.stderr if expected else not done.stderr), (statement, done.stderr)
 
 
+def test_a_restriction_with_a_dot_segment_is_refused(node, tmp_path):
+    node.cli("keys", "add", "ana")
+    for statement, exit_code, is_named in [
+        *((deny("s3:GetObject", it), 2, True) for it in ("lake/./tr/*", "lake/a/../tr/*", "lake/*/..")),
+        ({"Effect": "Allow", "Action": "s3:*", "NotResource": "arn:aws:s3:::lake/./tr/*"}, 2, True),
+        (allow("s3:GetObject", "lake/./tr/*"), 0, True),
+        *((deny("s3:GetObject", it), 0, False) for it in ("lake/.*", "lake/.../a", "lake//tr/*", "lake/tr/")),
+    ]:
+        (tmp_path / "policy").write_text(json.dumps({"Statement": [allow("s3:*"), statement]}))
+        done = node.cli("keys", "set", "ana", "--policy", tmp_path / "policy", check=False)
+        assert (done.returncode, "`..` segment" in done.stderr) == (exit_code, is_named), (statement, done.stderr)
+
+
 def test_each_way_to_give_a_policy_refuses_a_deny_of_nothing(node, tmp_path):
     (tmp_path / "ana.json").write_text(MISSPELT)
     for words in ["apply", tmp_path, "--dry-run"], ["apply", tmp_path, "--allow-unknown-mounts"]:

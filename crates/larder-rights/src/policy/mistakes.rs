@@ -78,6 +78,7 @@ pub(super) fn find(text: &str, user: &str, mounts: &[&str]) -> Vec<Mistake> {
             let statement = Inspected::read(node, user)?;
             mistakes.extend(statement.unknown_actions());
             mistakes.extend(statement.unknown_resources(mounts));
+            mistakes.extend(statement.paths_with_dots());
             mistakes.extend(statement.mounts_without_their_files());
             mistakes.extend(statement.denials_of_no_request());
         }
@@ -119,6 +120,18 @@ impl<'a> Inspected<'a> {
         self.is_deny != self.has_not_resource
     }
 
+    fn concerns_larder(&self) -> bool {
+        self.has_not_action || self.actions.iter().any(|it| !it.known.is_empty())
+    }
+
+    /// Returns what follows if a listed resource matches nothing.
+    fn consequence_of_void_resource(&self) -> Consequence {
+        match self.resources_restrict() {
+            true => Consequence::RestrictionIsVoid,
+            false => Consequence::PermissionIsVoid,
+        }
+    }
+
     fn patterns(&self) -> impl Iterator<Item = &Pattern> {
         self.resources.iter().filter_map(|it| it.target.resource.as_ref())
     }
@@ -157,8 +170,7 @@ impl<'a> Inspected<'a> {
     fn unknown_resources(&self, mounts: &[&str]) -> Vec<Mistake> {
         let restricts = self.resources_restrict();
         let is_only_for_larder = self.is_only_for(|_| true);
-        let concerns_larder =
-            self.has_not_action || self.actions.iter().any(|it| !it.known.is_empty());
+        let concerns_larder = self.concerns_larder();
         let unknown = self.resources.iter().filter(|item| match &item.target.resource {
             _ if self.user.is_empty() && has_variable_mount(item.text) => false,
             Some(pattern) => {
@@ -190,6 +202,22 @@ impl<'a> Inspected<'a> {
         mistakes.collect()
     }
 
+    /// Finds the resources with a `.` or `..` segment. Requests for such paths are denied before
+    /// any statement is consulted.
+    fn paths_with_dots(&self) -> impl Iterator<Item = Mistake> {
+        let dotted = self.resources.iter().filter(|item| {
+            self.concerns_larder()
+                && item.target.resource.as_ref().is_some_and(Pattern::has_dot_segment)
+        });
+        dotted.map(|ResourceItem { location, text, .. }| Mistake {
+            consequence: self.consequence_of_void_resource(),
+            message: format!(
+                "{location}: {text:?} matches no file, because it has a `.` or `..` segment; \
+                 write the path without it"
+            ),
+        })
+    }
+
     /// Finds the mounts that a statement about files names without `/*`. Listing a mount beside its
     /// files is a common habit, and does no harm.
     fn mounts_without_their_files(&self) -> impl Iterator<Item = Mistake> {
@@ -204,10 +232,7 @@ impl<'a> Inspected<'a> {
             is_only_for_files && mount.is_some_and(|it| !has_files_of(it))
         });
         bare.map(|ResourceItem { location, .. }| Mistake {
-            consequence: match self.resources_restrict() {
-                true => Consequence::RestrictionIsVoid,
-                false => Consequence::PermissionIsVoid,
-            },
+            consequence: self.consequence_of_void_resource(),
             message: format!(
                 "{location}: matches no file, but the actions apply only to files; add /* after \
                  the mount"

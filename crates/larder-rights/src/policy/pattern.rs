@@ -117,6 +117,14 @@ impl Pattern {
             || self.tokens().skip_while(|it| *it != PatternToken::Literal('/')).count() > 1
     }
 
+    /// Returns whether every name that a resource pattern matches has a `.` or `..` in its path.
+    pub(super) fn has_dot_segment(&self) -> bool {
+        const DOT: PatternToken = PatternToken::Literal('.');
+        let tokens: Vec<_> = self.tokens().collect();
+        let segments = tokens.split(|it| matches!(it, PatternToken::Literal('/' | '\\')));
+        segments.skip(1).any(|segment| matches!(segment, [DOT] | [DOT, DOT]))
+    }
+
     /// Returns the mount that a resource pattern names without a wildcard.
     pub(super) fn literal_mount(&self) -> Option<&str> {
         let before_slash = self.start.split_once('/').map(|(mount, _)| mount);
