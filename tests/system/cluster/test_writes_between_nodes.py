@@ -83,15 +83,16 @@ def write_during_renames(lake, relay, rename, writer):
         assert is_removing[f"{route}/a"].wait(WAIT_S)
         acknowledged = is_acknowledged(writer, route, f"{route}/a")
         renamed.result(WAIT_S)
-        return acknowledged
+        # Clients repeat a write that has failed.
+        return acknowledged or is_acknowledged(writer, route, f"{route}/a")
 
     lake.put("source", b"new")
     relay.intercept = intercept
     with ThreadPoolExecutor(2 * len(ROUTES)) as pool:
         acknowledged = dict(zip(ROUTES, pool.map(race, ROUTES), strict=True))
-    assert acknowledged["put"], "the client repeats a PUT that has failed"
+    assert all(acknowledged.values())
     for route in ROUTES:
-        assert lake.stored(f"{route}/") == {"b": b"old"} | ({"a": b"new"} if acknowledged[route] else {}), route
+        assert lake.stored(f"{route}/") == {"a": b"new", "b": b"old"}, route
 
 
 def test_a_write_through_a_node_that_is_cut_off_survives_a_rename(lake, tmp_path):

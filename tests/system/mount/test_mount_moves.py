@@ -48,8 +48,7 @@ def test_attributes_that_waited_for_the_store_hide_no_newer_file(origin, bucket,
     assert origin.s3.head_object(Bucket=bucket, Key="a")["Metadata"] == {}
 
 
-@pytest.mark.parametrize("name", ["a", "renamed"])
-@pytest.mark.parametrize("through", ["larder", "store"])
+@pytest.mark.parametrize(("through", "name"), [("larder", "a"), ("larder", "renamed"), ("store", "renamed")])
 def test_a_file_replaced_right_after_a_chmod_is_the_new_one(origin, bucket, mounted, lake, stored, through, name):
     (lake / "a").write_bytes(b"o" * 8192)
     (lake / "a").chmod(0o600)

@@ -79,19 +79,19 @@ def test_who_wants_a_new_file_leaves_that_of_another(place):
 
 def test_of_two_who_make_a_file_at_once_one_has_it(place):
     lake = place.mount
-    lock = os.open(lake / "lock", NEW)
-    os.write(lock, b"mine")
-    refused(os.open, lake / "lock", NEW)
-    place.put("lock", OTHERS)
-    refused(os.fsync, lock)
-    refused(os.write, lock, b"more")
-    refused(os.close, lock)
-    assert place.get("lock") == OTHERS == (lake / "lock").read_bytes()
-    os.remove(lake / "lock")
-    lock = os.open(lake / "lock", NEW)
-    os.write(lock, b"mine")
-    os.close(lock)
-    assert place.get("lock") == b"mine"
+    opened = os.open(lake / "report", NEW)
+    os.write(opened, b"mine")
+    refused(os.open, lake / "report", NEW)
+    place.put("report", OTHERS)
+    refused(os.fsync, opened)
+    refused(os.write, opened, b"more")
+    refused(os.close, opened)
+    assert place.get("report") == OTHERS == (lake / "report").read_bytes()
+    os.remove(lake / "report")
+    opened = os.open(lake / "report", NEW)
+    os.write(opened, b"mine")
+    os.close(opened)
+    assert place.get("report") == b"mine"
     # Who would have taken the file of another, and wrote nothing, has lost nothing.
     touched = os.open(lake / "touched", os.O_CREAT | os.O_WRONLY)
     place.put("touched", OTHERS)

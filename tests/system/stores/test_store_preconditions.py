@@ -107,10 +107,10 @@ def test_one_of_many_conditional_writers_of_a_node_wins(lake):
 
 def test_exclusive_creation_spares_a_file_that_came_meanwhile(lake, tmp_path):
     larder = lake.start(fuse=tmp_path / "mnt")
-    with pytest.raises(FileExistsError), open(larder.fuse / "lake/lock", "xb") as file:
+    with pytest.raises(FileExistsError), open(larder.fuse / "lake/report", "xb") as file:
         file.write(b"mine")
-        lake.put("lock", b"theirs")
-    assert lake.stored() == {"lock": b"theirs"}
+        lake.put("report", b"theirs")
+    assert lake.stored() == {"report": b"theirs"}
 
 
 def test_a_job_spares_a_new_file_at_a_store_that_ignores_preconditions(larder_on, minio, tmp_path):
