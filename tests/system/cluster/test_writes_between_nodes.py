@@ -123,8 +123,9 @@ def ignore_conditions(relay):
         if is_commit and request.key.startswith("table/"):
             with contextlib.suppress(threading.BrokenBarrierError):
                 meetings[request.key].wait(0.5)
-        if is_commit and ("if-match" in request.headers or "if-none-match" in request.headers):
-            return 501, {}, b"<Error><Code>NotImplemented</Code><Message>no conditions</Message></Error>"
+        for header in "If-Match", "If-None-Match":
+            if is_commit and header in request.headers:
+                return 501, {}, f"<Error><Code>NotImplemented</Code><Header>{header}</Header></Error>".encode()
         return None
 
     relay.intercept = intercept

@@ -526,7 +526,7 @@ def test_the_mount_is_read_only_until_a_mount_is_writable(make_node, tmp_path, h
         modes = [it.stat().st_mode & 0o777 for it in (node.fuse, file)]
         return bool(space.f_flag & os.ST_RDONLY), space.f_blocks > 0, os.access(file, os.W_OK), modes
 
-    assert seen() == (True, False, False, [0o555, 0o444])
+    assert seen() == (True, False, False, [0o755, 0o644])
     with open_uncached(file) as reader:
         if how == "command":
             assert "read-only" not in node.cli("mount", "add", "out", f"file://{tmp_path}/out", "--writable").stderr

@@ -37,12 +37,12 @@ fn tree_matches_the_store() {
 
     let file = fs::metadata(mounted.path("a.txt")).unwrap();
     assert!(file.is_file());
-    assert_eq!((file.len(), file.nlink(), file.mode() & 0o7777), (5, 1, 0o444));
+    assert_eq!((file.len(), file.nlink(), file.mode() & 0o7777), (5, 1, 0o644));
     assert_eq!(file.mtime(), 1_700_000_001);
     assert_eq!(file.blocks(), 1);
     let directory = fs::metadata(mounted.path("dir")).unwrap();
     assert!(directory.is_dir());
-    assert_eq!((directory.nlink(), directory.mode() & 0o7777), (2, 0o555));
+    assert_eq!((directory.nlink(), directory.mode() & 0o7777), (2, 0o755));
     for entry in fs::read_dir(mounted.path("")).unwrap() {
         let entry = entry.unwrap();
         let listed = std::os::unix::fs::DirEntryExt::ino(&entry);

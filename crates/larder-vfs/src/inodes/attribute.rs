@@ -73,8 +73,7 @@ pub(crate) struct AttributeDefaults {
     pub(crate) mounted: SystemTime,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// Whether the kernel's mount is `rw`. If so, all inodes show write permission and read-only
-    /// mounts reject writes themselves, so that programs get `EROFS` instead of `EACCES`.
+    /// Whether the kernel's mount is `rw`.
     pub(crate) is_writable: AtomicBool,
 }
 
@@ -87,8 +86,7 @@ impl AttributeDefaults {
     pub(crate) fn attributes(&self, number: u64, inode: &Inode) -> Stat {
         let (kind, links, stat) = match inode {
             Inode::Root | Inode::Directory(_) => {
-                let permissions = if self.is_writable() { 0o755 } else { 0o555 };
-                let fields = StatFields { length: 0, permissions, modified: self.mounted };
+                let fields = StatFields { length: 0, permissions: 0o755, modified: self.mounted };
                 (InodeKind::Directory, 2, fields)
             }
             Inode::File(_, status) if status.is_link() => {
@@ -122,12 +120,11 @@ impl AttributeDefaults {
     /// permissions are stored with it, the file is world-readable and has the execute bits that the
     /// store reports.
     pub(crate) fn stat(&self, status: &FileStatus) -> StatFields {
-        let default_mode = if self.is_writable() { 0o644 } else { 0o444 };
         let stored = status.attributes.as_deref().map(PosixMetadata::from_attributes);
         let stored = stored.unwrap_or_default();
         StatFields {
             length: status.length,
-            permissions: stored.permissions.unwrap_or(default_mode | status.execute_permissions()),
+            permissions: stored.permissions.unwrap_or(0o644 | status.execute_permissions()),
             modified: stored.modified.unwrap_or(status.modified.to_system_time()),
         }
     }
