@@ -10,7 +10,9 @@
   <properties>
     <!-- The oldest supported release, so that the compiler rejects newer APIs. -->
     <hadoop.version>3.3.4</hadoop.version>
+    <!-- The jar runs in the JVM of Hadoop or Spark, which may be Java 8. -->
     <maven.compiler.release>8</maven.compiler.release>
+    <maven.compiler.testRelease>25</maven.compiler.testRelease>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <project.build.outputTimestamp>2026-01-01T00:00:00Z</project.build.outputTimestamp>
   </properties>
@@ -42,17 +44,17 @@
     </dependency>
     <dependency>
       <groupId>org.junit.jupiter</groupId><artifactId>junit-jupiter</artifactId>
-      <version>5.13.4</version><scope>test</scope>
+      <version>6.1.3</version><scope>test</scope>
     </dependency>
   </dependencies>
 
   <build>
     <finalName>larder-hadoop</finalName>
     <plugins>
-      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.3.1</version></plugin>
-      <plugin><artifactId>maven-jar-plugin</artifactId><version>3.4.2</version></plugin>
+      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>
+      <plugin><artifactId>maven-jar-plugin</artifactId><version>3.5.1</version></plugin>
       <plugin>
-        <artifactId>maven-compiler-plugin</artifactId><version>3.13.0</version>
+        <artifactId>maven-compiler-plugin</artifactId><version>3.16.0</version>
         <configuration>
           <!-- Newer JDKs warn about release 8 under "options". -->
           <compilerArgs><arg>-Xlint:all,-options</arg><arg>-Werror</arg></compilerArgs>
@@ -60,9 +62,20 @@
         </configuration>
       </plugin>
       <plugin>
-        <artifactId>maven-surefire-plugin</artifactId><version>3.5.2</version>
+        <artifactId>maven-surefire-plugin</artifactId><version>3.7.0</version>
         <configuration>
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <!-- The oldest Hadoop does not run on Java 25, so the tests run on the latest. -->
+          <classpathDependencyExcludes>
+            <exclude>org.apache.hadoop:hadoop-client-api</exclude>
+            <exclude>org.apache.hadoop:hadoop-client-runtime</exclude>
+          </classpathDependencyExcludes>
+          <additionalClasspathDependencies>
+            <dependency>
+              <groupId>org.apache.hadoop</groupId><artifactId>hadoop-client-runtime</artifactId>
+              <version>3.5.0</version>
+            </dependency>
+          </additionalClasspathDependencies>
         </configuration>
       </plugin>
       <plugin>

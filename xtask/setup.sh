@@ -98,21 +98,32 @@ have_model() {
 }
 
 # The S3A connector and Hadoop's own tests, beside the Hadoop that pyspark carries; the oldest
-# Hadoop that the jar supports, with its Spark and table formats; and HDFS.
+# Hadoop that the jar supports, with its Spark, table formats, Python and Java; and HDFS.
 have_hadoop() {
     have_python hadoop && have_jars hadoop hadoop/s3a && have_jars hadoop-3.3 hadoop-3.3 && have_jars hdfs hdfs \
-        && have_python spark-3.5 3.11
+        && have_python spark-3.5 3.11 && have_jdk 17
 }
 
-# Maven and a JDK, from PATH or else Debian's.
-have_maven() {
-    command -v mvn >/dev/null && command -v javac >/dev/null && return 0
-    have_packages default-jdk-headless maven
+# have_jdk VERSION: .tools/jdk-VERSION, which is an installed JDK or conda-forge's.
+have_jdk() {
+    [ ! -x ".tools/jdk-$1/bin/java" ] || return 0
+    local jdk
+    mkdir -p .tools
+    for jdk in /usr/lib/jvm/*; do
+        if grep -qs "^JAVA_VERSION=\"$1" "$jdk/release" && [ -x "$jdk/bin/javac" ]; then
+            ln -sfn "$jdk" ".tools/jdk-$1"
+            return
+        fi
+    done
+    conda_install "$PWD/.tools/servers/openjdk-$1" "openjdk=$1" && ln -sfn "servers/openjdk-$1/lib/jvm" ".tools/jdk-$1"
 }
+
+# Maven, from PATH or else Debian's, and the JDK that runs it.
+have_maven() { have_jdk 25 && { command -v mvn >/dev/null || have_packages maven; }; }
 
 # Maven, with Central as its only repository. Its runs are too short to gain from the optimizing
 # compiler.
-maven=(env "MAVEN_OPTS=-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}" mvn -B -q -gs hadoop/settings.xml)
+maven=(env "JAVA_HOME=$PWD/.tools/jdk-25" "MAVEN_OPTS=-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}" mvn -B -q -gs hadoop/settings.xml)
 
 # have_jars FOLDER PLACE: .tools/PLACE as tests/system/programs/FOLDER/pom.xml says.
 have_jars() {
@@ -124,19 +135,7 @@ have_jars() {
         || complain "the jars of $pom could not be fetched"
 }
 
-# Trino's jars, and the JDK 25 that runs them as .tools/jdk-25: an installed one, or conda-forge's.
-have_trino() {
-    have_jars trino trino || return 1
-    [ ! -x .tools/jdk-25/bin/java ] || return 0
-    local jdk
-    for jdk in /usr/lib/jvm/*; do
-        if grep -qs '^JAVA_VERSION="25' "$jdk/release" && [ -x "$jdk/bin/javac" ]; then
-            ln -sfn "$jdk" .tools/jdk-25
-            return
-        fi
-    done
-    conda_install "$PWD/.tools/servers/openjdk-25" openjdk=25 && ln -sfn servers/openjdk-25 .tools/jdk-25
-}
+have_trino() { have_jars trino trino && have_jdk 25; }
 
 # have_releases COMMIT...: .tools/larder-COMMIT, where the checkout has that much history. The
 # builds share their dependencies, so the sources get today's time, for Cargo to see them change.

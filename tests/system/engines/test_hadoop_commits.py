@@ -9,7 +9,7 @@ import subprocess
 
 import deltalake
 import pytest
-from support.hadoop import LARDER_JAR
+from support.hadoop import LARDER_JAR, OLD_JDK
 from support.hadoop_jar import MASTER, SOURCES, HadoopError, hadoop, settings
 from support.harness import FULL, ROOT, clean_environment
 from support.python_nodes import node_over_directory
@@ -167,7 +167,7 @@ def test_spark_drivers_on_two_nodes_lose_no_commit(minio, larder_on, tmp_path, k
         command += ["spark.sql.catalogImplementation=in-memory"]
         with open(directory / "log", "w") as log:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log, "text": True}
-            drivers.append(subprocess.Popen(command, cwd=directory, env=clean_environment(), **pipes))
+            drivers.append(subprocess.Popen(command, cwd=directory, env=clean_environment() | {"JAVA_HOME": str(OLD_JDK)}, **pipes))
 
     def sql(at, statement):
         print(statement, file=drivers[at].stdin, flush=True)

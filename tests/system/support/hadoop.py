@@ -8,6 +8,8 @@ from support.harness import ROOT, clean_environment
 TOOLS = ROOT / ".tools" / "hadoop"
 JARS = TOOLS / "s3a"
 LARDER_JAR = ROOT / "hadoop" / "target" / "larder-hadoop.jar"
+# Hadoop 3.3 and Spark 3.5 run on no later Java.
+OLD_JDK = ROOT / ".tools" / "jdk-17"
 QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 

@@ -4,7 +4,7 @@
 import contextlib
 import subprocess
 
-from support.hadoop import LARDER_JAR, QUICK_JVM, java
+from support.hadoop import LARDER_JAR, OLD_JDK, QUICK_JVM, java
 from support.harness import ROOT, clean_environment
 
 SOURCES = ROOT / "tests/system/programs/hadoop"
@@ -30,6 +30,7 @@ def hadoop(directory, site, version="3.5"):
     """A function that makes a call of Calls.java, and returns its results or raises."""
     command = java(directory, {**site, "hadoop.tmp.dir": directory / "tmp"})
     if version == "3.3":
+        command[0] = OLD_JDK / "bin/java"
         command[-1] = f"{directory}:{ROOT}/.tools/hadoop-3.3/*:{LARDER_JAR}"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "encoding": "utf-8"}
     command += [*QUICK_JVM, SOURCES / "Calls.java"]
