@@ -248,7 +248,7 @@ class Generator:
         if command.verb != "sync":
             return command
         command = replace(command, checksum=self.chance(0.15), delete=self.chance(0.6))
-        limits = ["100%"] * 8 + [None, None, "20%", "80", "0files", "1files", "3files", "20files"]
+        limits = ["100%"] * 8 + [None, None, "20%", "80%", "0files", "1files", "3files", "20files"]
         return replace(command, max_delete=self.pick(limits) if command.delete else None)
 
     def overlapping(self, command, tree):
