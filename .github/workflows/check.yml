@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          # The mixed-release tests build earlier releases.
+          # The tests of upgrades build earlier releases.
           fetch-depth: 0
           persist-credentials: false
       - name: Make room for the build and the tools

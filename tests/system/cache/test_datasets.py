@@ -11,10 +11,9 @@ import threading
 import time
 
 import pytest
-from support.harness import FULL, ROOT, until
+from support.harness import until
 
 MIB = 1 << 20
-EARLIER = ROOT / ".tools/larder-05baa280"
 
 
 @pytest.fixture
@@ -79,17 +78,12 @@ def test_a_load_waits_for_an_owner_that_stalls(make_cluster, fill, proxy):
     assert all(three.s3.get_object(Bucket="lake", Key=it)["Body"].read() for it in keys) and proxy.bytes() < 15.5 * MIB
 
 
-@pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=FULL)])
-def test_a_load_replaces_what_a_node_that_it_loses_has_cached(make_cluster, fill, proxy, is_mixed):
+def test_a_load_replaces_what_a_node_that_it_loses_has_cached(make_cluster, fill, proxy):
     cluster, _ = make_cluster(3), fill("set", 40)
     one, two, three = cluster.nodes
-    if is_mixed:
-        cluster.options["binary"] = EARLIER
-        cluster.add(), cluster.agree()
     proxy.reset()
-    # The second round must outlast the time that an older node would wait before it ends the job.
-    job = one.cli("load", "/lake/set", "--bwlimit", "512K" if is_mixed else "4M", "--detach").stdout.strip()
-    for step in range(4, 17 if is_mixed else 9, 4):
+    job = one.cli("load", "/lake/set", "--bwlimit", "4M", "--detach").stdout.strip()
+    for step in range(4, 9, 4):
         until(lambda step=step: proxy.bytes() > step * MIB)
     three.crash()
     one.cli("jobs", job, "--follow")

@@ -445,42 +445,6 @@ def test_adding_a_writable_mount_warns_if_the_store_denies_writes(node, minio):
     assert "denied" not in node.cli("mount", "add", "own", *adding).stderr
 
 
-@FULL
-def test_an_adopting_node_follows_a_publisher_that_is_rolled_back(cluster, minio):
-    if not (binary := ROOT / ".tools" / "larder-93d1f48").exists():
-        pytest.skip("the previous release is built from the history, which this checkout lacks")
-    first = cluster.add({"lake": f"s3://{minio.bucket()}"})
-    second = cluster.add()
-    cluster.agree()
-    first.stop()
-    first.binary, first.config = binary, first.config.replace('"lake"', '"sea"')
-    first.start()
-    until(lambda: buckets(second) == ["sea"])
-    first.stop()
-    second.stop()
-    second.start()
-    assert buckets(second) == ["sea"]
-
-
-@FULL
-@pytest.mark.parametrize("old_first", [True, False])
-def test_mounts_are_adopted_between_releases(cluster, minio, old_first):
-    if not (binary := ROOT / ".tools" / "larder-93d1f48").exists():
-        pytest.skip("the previous release is built from the history, which this checkout lacks")
-    uri, old = f"s3://{filled(minio, a=b'1')}", {"binary": binary}
-    cluster.options = old if old_first else {}
-    first = cluster.add({"lake": uri})
-    cluster.options = {} if old_first else old
-    second = cluster.add()
-    cluster.agree()
-    assert read(second, "lake", "a") == b"1"
-    assert "older release" in refusal(second if old_first else first, "add", "more", uri)
-    first.stop()
-    first.config = first.config.replace('"lake"', '"sea"')
-    first.start()
-    until(lambda: "sea" in buckets(second) and "lake" not in buckets(second))
-
-
 @pytest.mark.parametrize("changed_by", ["command", "file"])
 def test_a_restart_binds_no_file_to_another_store(node, minio, changed_by):
     body = os.urandom(100_000)

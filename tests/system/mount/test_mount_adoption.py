@@ -195,8 +195,9 @@ def test_open_files_keep_their_version(mounted, lake, origin, bucket):
 
 
 @FULL
-def test_a_mount_of_the_previous_release_is_adopted(make_larder, origin, bucket, stored, tmp_path):
-    if not (previous := ROOT / ".tools" / "larder-b9798b44").exists():
+@pytest.mark.parametrize("release", ["b9798b44", "95cbc877"])
+def test_a_mount_of_the_previous_release_is_adopted(make_larder, origin, bucket, stored, tmp_path, release):
+    if not (previous := ROOT / ".tools" / f"larder-{release}").exists():
         pytest.skip("the previous release is built from the history, which this checkout lacks")
     large = os.urandom(2 * MIB)
     before = {f"d/{name}": large for name in ("cached", "uncached", "removed")} | {"d/small": b"small"}

@@ -428,8 +428,8 @@ def make_three(larder_on, minio, tmp_path):
 
 
 @FULL
-@pytest.mark.parametrize("source", [BINARIES / "larder", *(ROOT / f".tools/larder-{it}" for it in ("b9798b44", "05baa280", "b1399bfd"))],
-                         ids=["same", "0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("source", [BINARIES / "larder", *(ROOT / f".tools/larder-{it}" for it in ("b9798b44", "05baa280", "b1399bfd", "95cbc877"))],
+                         ids=["same", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
 def test_an_upgrade_under_load(make_three, source):
     if not source.exists():
         pytest.skip("the previous release is built from the history, which this checkout lacks")
