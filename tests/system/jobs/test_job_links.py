@@ -124,6 +124,15 @@ def test_a_move_keeps_links_as_links(places, local):
     assert tree(places.disk / "first") == tree(places.disk / "second") == {}
 
 
+def test_the_move_of_one_link_never_makes_it_a_file(places):
+    files = {"target": "data", "link": "->target"}
+    plant(places.disk / "first", files), plant(places.disk / "second", files)
+    places.run("mv -r /disk/second /lake/d")
+    for source, destination in [("/disk/first", "/disk"), ("/disk/first", "/lake"), ("/lake/d", "/disk")]:
+        assert "symbolic link" in places.run(f"mv {source}/link {destination}/moved", code=2)
+    assert tree(places.disk / "first") == files and places.objects("d/") == {"target": "data", "link": "target"}
+
+
 def test_hard_links_at_the_destination_are_no_other_writer(places, local):
     name, top = local
     plant(top, {"0": "old"})

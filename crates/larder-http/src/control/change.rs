@@ -11,11 +11,14 @@ use axum::{
 use futures::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_LENGTH;
 use larder_client::{
-    Grant,
+    Filesystem, Grant,
+    message::StatRequest,
     write::{CopyRequest, Receipt, WriteRequest},
 };
 use larder_control::{CopyBody, CopyResponse, PathBody};
-use larder_core::{Attributes, Error, FileStatus, Path, TransferProgress};
+use larder_core::{
+    Attributes, Error, FileStatus, Path, StoreKind, TransferProgress, link::EntryOperation,
+};
 use parking_lot::Mutex;
 
 use super::transfers::{self, Transfers};
@@ -88,9 +91,28 @@ async fn rename(
     let from: Path = body.from.parse()?;
     let to: Path = body.to.parse()?;
     let grant = Grant::deferred(call.caller);
+    if loses_link(&call.context.filesystem, &grant, &from, &to).await {
+        return Err(Error::invalid(format!(
+            "{from} is a symbolic link, and would become a file; move it on the FUSE mount, or move \
+             its directory with --recursive"
+        )).into());
+    }
     let transfer = call.context.filesystem.move_to(&grant, from, to.clone());
     let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;
     Ok(Json((copy, dropped).into()))
+}
+
+/// Returns whether `from` is a symbolic link whose copy at `to` would be none. The move itself
+/// reports a source that can't be looked up.
+async fn loses_link(filesystem: &Filesystem, grant: &Grant, from: &Path, to: &Path) -> bool {
+    if filesystem.kind(&from.mount) == StoreKind::Directory {
+        let found =
+            filesystem.writer().by_name(grant, from.clone(), EntryOperation::ReadLink).await;
+        return found.is_ok_and(|links| !links.is_empty());
+    }
+    let stat = StatRequest::with_user_metadata(from.clone());
+    filesystem.kind(&to.mount) != StoreKind::Objects
+        && filesystem.stat(grant, stat).await.is_ok_and(|it| it.status.is_link())
 }
 
 async fn copy(
