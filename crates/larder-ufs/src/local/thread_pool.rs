@@ -8,7 +8,8 @@
 //!
 //! Threads start one after the other, each only if calls are still queued when the previous one
 //! runs. On a busy machine every call looks slow, and a thread for each would mostly find its call
-//! taken. Hundreds would pile up, and each holds up to a MiB of the allocator's memory.
+//! taken. Hundreds would pile up, and each holds up to a MiB of the allocator's memory. So the pool
+//! also has a limit, which it exceeds only while none of its calls returns.
 
 use std::{collections::VecDeque, sync::Arc, thread::available_parallelism, time::Duration};
 
@@ -20,6 +21,12 @@ use tokio::{sync::oneshot, task::spawn_blocking};
 const SHORT_CALL_MAX: Duration = Duration::from_micros(100);
 /// How long a call waits before another thread is started, in case the existing ones are blocked.
 const QUEUE_WAIT_MAX: Duration = Duration::from_millis(2);
+/// The limit of threads is this many for each core, within [`THREADS_MIN`] and [`THREADS_MAX`].
+const THREADS_PER_CORE: usize = 16;
+const THREADS_MIN: usize = 32;
+const THREADS_MAX: usize = 128;
+/// If no call has returned for this long, all threads count as blocked.
+const STALL_MIN: Duration = Duration::from_millis(100);
 /// Each call contributes `1 / WEIGHT` to the moving average.
 const WEIGHT: u32 = 16;
 /// The upper limit on one call duration in the moving average, so that a descheduled thread does
@@ -48,6 +55,8 @@ struct PoolState {
     is_overdue: bool,
     /// The moving average of call durations.
     average: Duration,
+    /// When a call last returned, or the idle pool got one.
+    last_progress: Duration,
 }
 
 impl ThreadPool {
@@ -71,19 +80,23 @@ impl ThreadPool {
             }
         });
         self.enqueue(call);
-        let done = tokio::select! {
-            biased;
-            done = &mut receiver => done,
-            () = self.clock.sleep(QUEUE_WAIT_MAX) => {
-                self.add_thread_if_queued();
-                receiver.await
+        let mut patience = QUEUE_WAIT_MAX;
+        let done = loop {
+            tokio::select! {
+                biased;
+                done = &mut receiver => break done,
+                () = self.clock.sleep(patience) => self.add_thread_if_queued(),
             }
+            patience = STALL_MIN;
         };
         done.unwrap_or_else(|_| Err(Error::internal("a file system call was aborted")))
     }
 
     fn enqueue(self: &Arc<Self>, call: Call) {
         let mut state = self.state.lock();
+        if state.threads == 0 {
+            state.last_progress = self.clock.elapsed();
+        }
         state.waiting.push_back(call);
         self.add_thread_if_needed(state);
     }
@@ -99,6 +112,10 @@ impl ThreadPool {
         let is_short_of_threads =
             state.threads < self.parallelism || state.average > SHORT_CALL_MAX || state.is_overdue;
         if state.is_starting || state.waiting.is_empty() || !is_short_of_threads {
+            return;
+        }
+        let limit = (self.parallelism * THREADS_PER_CORE).clamp(THREADS_MIN, THREADS_MAX);
+        if state.threads >= limit && self.clock.elapsed() < state.last_progress + STALL_MIN {
             return;
         }
         state.threads += 1;
@@ -131,6 +148,7 @@ impl PoolThread {
     fn next_call(&mut self, took: Option<Duration>) -> Option<Call> {
         let mut state = self.thread_pool.state.lock();
         if let Some(took) = took {
+            state.last_progress = self.thread_pool.clock.elapsed();
             state.average = (state.average * (WEIGHT - 1) + took.min(SAMPLE_MAX)) / WEIGHT;
         }
         let next = state.waiting.pop_front();
@@ -209,6 +227,30 @@ mod tests {
             leaders += u32::from(call.await.unwrap().unwrap());
         }
         assert_eq!(leaders, 1);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn threads_exceed_their_limit_only_if_no_call_returns() {
+        let thread_pool = frozen_pool(1);
+        thread_pool.state.lock().average = SHORT_CALL_MAX * 2;
+        let all = Arc::new(Barrier::new(THREADS_MIN + 8));
+        let calls = Vec::from_iter((0..THREADS_MIN + 8).map(|_| {
+            let all = Arc::clone(&all);
+            tokio::spawn(Arc::clone(&thread_pool).run(move || Ok(all.wait())))
+        }));
+        let is_settled = |it: &PoolState| {
+            !it.is_starting
+                && it.threads >= THREADS_MIN
+                && it.threads + it.waiting.len() == calls.len()
+        };
+        while !is_settled(&thread_pool.state.lock()) && !calls[0].is_finished() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(thread_pool.state.lock().threads, THREADS_MIN);
+        thread_pool.clock.advance(STALL_MIN);
+        for call in calls {
+            call.await.unwrap().unwrap();
+        }
     }
 
     #[test]
