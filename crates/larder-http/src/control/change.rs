@@ -93,9 +93,10 @@ async fn rename(
     let grant = Grant::deferred(call.caller);
     if loses_link(&call.context.filesystem, &grant, &from, &to).await {
         return Err(Error::invalid(format!(
-            "{from} is a symbolic link, and would become a file; move it on the FUSE mount, or move \
-             its directory with --recursive"
-        )).into());
+            "{from} is a symbolic link, and would become a file; move it on the FUSE mount, or \
+             move its directory with --recursive"
+        ))
+        .into());
     }
     let transfer = call.context.filesystem.move_to(&grant, from, to.clone());
     let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;

@@ -80,18 +80,13 @@ fn recursive_commands_report_skipped_entries() {
     let all = server.run(&["ls", "--recursive", "/data/mixed"]);
     assert_eq!((all.code, all.stdout.as_str()), (0, "a\n"));
     assert!(all.stderr.contains("left out: /data/mixed/dead"), "{}", all.stderr);
-    for (command, file) in [
-        (&["cp", "--recursive", "/data/mixed", "/data/copy"][..], "copy/a"),
-        (&["mv", "--recursive", "/data/mixed", "/data/moved"], "moved/a"),
-    ] {
-        let done = server.run(command);
-        assert_eq!(done.code, 1, "{command:?}: {}", done.stderr);
-        assert!(done.stderr.contains("left out: /data/mixed/dead"), "{}", done.stderr);
-        assert!(!done.stderr.contains("elsewhere"), "{}", done.stderr);
-        assert!(data.join(file).exists(), "{file}");
-    }
-    fs::write(data.join("mixed/b"), "x").expect("written");
-    let removed = server.run(&["rm", "--recursive", "/data/mixed"]);
+    let copied = server.run(&["cp", "--recursive", "/data/mixed", "/data/copy"]);
+    assert_eq!((copied.code, data.join("copy/a").exists()), (1, true), "{}", copied.stderr);
+    assert!(copied.stderr.contains("left out: /data/mixed/dead"), "{}", copied.stderr);
+    assert!(!copied.stderr.contains("elsewhere"), "{}", copied.stderr);
+    let moved = server.run(&["mv", "--recursive", "/data/mixed", "/data/moved"]);
+    assert_eq!((moved.code, data.join("moved/dead").is_symlink()), (0, true), "{}", moved.stderr);
+    let removed = server.run(&["rm", "--recursive", "/data/moved"]);
     // A symbolic link is removed itself, regardless of its target.
-    assert_eq!((removed.code, data.join("mixed").exists()), (0, false), "{}", removed.stderr);
+    assert_eq!((removed.code, data.join("moved").exists()), (0, false), "{}", removed.stderr);
 }
