@@ -3,7 +3,8 @@
 //!
 //! A listing shows that a file is unchanged, but not that it may still be read. So each time a page
 //! is listed again, a few of its files become *due*, in rotation. The next use of a due file sends
-//! a request for that file in the background.
+//! a request for that file in the background. A turn lapses after two rounds, or a reader that
+//! seldom returns to a file would pay for nearly each of its hits.
 //!
 //! If the store denies a revalidation, no listing renews that file until the store allows it again.
 //! For a while, listings renew no other file of the mount either ([`Mount::doubts_access`]).
@@ -34,7 +35,8 @@ const DENIED: UnixMillis = UnixMillis(1);
 #[derive(Debug, Default)]
 pub(super) struct AccessChecks {
     rounds: FixedCache<PageId, Round, PAGES_MAX>,
-    due: FixedCache<FileId, (), DUE_FILES_MAX>,
+    /// The due files, with the start and the length of their turn.
+    due: FixedCache<FileId, (UnixMillis, Duration), DUE_FILES_MAX>,
     /// Until a file has become due, a read need not look for it.
     has_due_files: AtomicBool,
 }
@@ -89,7 +91,7 @@ impl Invalidator {
         };
         let in_turn = page.entries.iter().skip(offset(number, rounds)).step_by(rounds);
         for entry in in_turn.filter(is_renewed) {
-            checks.due.insert(mount.file_id(&entry.key), ());
+            checks.due.insert(mount.file_id(&entry.key), (now, interval * 2));
             checks.has_due_files.store(true, Relaxed);
         }
     }
@@ -103,8 +105,9 @@ impl Invalidator {
     pub(crate) fn take_access_check(&self, mount: &Mount, path: &Path) -> bool {
         let file = mount.file_id(&path.key);
         let due = &self.access_checks.due;
+        let is_current = |(began, length)| self.clock.steady().since(began) < length;
         // Looking first spares the other reads an exclusive lock.
-        due.contains_key(&file) && due.remove(&file).is_some()
+        due.contains_key(&file) && due.remove(&file).is_some_and(|(_, turn)| is_current(turn))
     }
 
     /// Records that the store has denied the revalidation of a file. Its pages stay, because the
