@@ -69,10 +69,16 @@ def test_a_job_is_held_up_goes_on_and_ends(two, origin, proxy):
     job = two.cli("cp", "--recursive", "--detach", "/lake/d", "/pond/d").stdout.strip()
     until(lambda: jobs(two)[0]["tally"]["files"])
     assert "paused" in two.cli("jobs", "pause", job).stdout
-    time.sleep(3)
+
+    def is_still():
+        before = count()
+        time.sleep(3)
+        return count() == before
+
+    # The copies that have begun still end.
+    until(is_still)
     held = count()
-    time.sleep(2)
-    assert held == count() < 400
+    assert held < 400
     two.cli("jobs", "resume", job)
     until(lambda: count() > held)
     assert "stopped" in two.cli("jobs", "stop", job).stdout
