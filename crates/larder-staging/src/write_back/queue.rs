@@ -83,6 +83,8 @@ pub(crate) struct QueuedClose {
 pub struct UploadTurn {
     queue: Arc<UploadQueue>,
     id: EntryId,
+    /// The value of the queue's counter when the turn began.
+    began: u64,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -96,7 +98,7 @@ struct QueueState {
     /// Those that are not removals.
     uploads: BTreeSet<(u64, EntryId)>,
     bytes: u64,
-    /// The source of ids, of sequence numbers and of the times of failures.
+    /// The source of ids, of sequence numbers and of the times of turns.
     counter: u64,
 }
 
@@ -131,8 +133,8 @@ enum Demand {
 struct Failure {
     path: Path,
     error: Error,
-    /// The value of the counter at that time.
-    at: u64,
+    /// The value of the counter when the failed turn began.
+    began: u64,
 }
 
 /// What an upload waits for.
@@ -199,8 +201,9 @@ impl UploadQueue {
                 Obstacle::None => break None,
             }
         };
-        self.state.lock().entries.get_mut(&id)?.holders += 1;
-        Some(UploadTurn { queue: Arc::clone(self), id, _slot: slot })
+        let mut state = self.state.lock();
+        state.entries.get_mut(&id)?.holders += 1;
+        Some(UploadTurn { queue: Arc::clone(self), id, began: state.next(), _slot: slot })
     }
 
     /// Waits until somebody needs the upload of an entry that has failed, or the entry ends.
@@ -225,13 +228,14 @@ impl UploadQueue {
 
     /// Waits until these entries have ended. One that has failed before is tried again at once.
     ///
-    /// Fails if an upload fails that they need.
+    /// Fails if an upload fails that they need. An attempt that began before this call does not
+    /// count, because the cause of its failure may be gone.
     pub(crate) async fn wait_for(&self, ids: &[EntryId]) -> Result<()> {
-        let began = self.state.lock().demand_all(ids);
+        let demanded = self.state.lock().demand_all(ids);
         for id in ids {
             loop {
                 let changed = self.has_changed.notified();
-                if self.state.lock().has_ended(*id, began)? {
+                if self.state.lock().has_ended(*id, demanded)? {
                     break;
                 }
                 changed.await;
@@ -350,10 +354,9 @@ impl UploadTurn {
     /// too.
     pub fn finish(self, path: Path, uploaded: &Result<()>) {
         let mut state = self.queue.state.lock();
-        let at = state.next();
         let entry = state.entry(self.id);
-        entry.failure =
-            uploaded.as_ref().err().map(|it| Failure { path, error: it.duplicate(), at });
+        let failure = |error: &Error| Failure { path, error: error.duplicate(), began: self.began };
+        entry.failure = uploaded.as_ref().err().map(failure);
         if entry.failure.is_some() {
             entry.demand = Demand::None;
             self.queue.has_changed.notify_waiters();
@@ -455,14 +458,14 @@ impl QueueState {
 
     /// Returns whether an entry has ended, and otherwise demands the upload that it needs next.
     ///
-    /// Fails if that upload has failed since the counter was at `began`.
-    fn has_ended(&mut self, id: EntryId, began: u64) -> Result<bool> {
+    /// Fails if that upload has failed in a turn that began after the counter was at `demanded`.
+    fn has_ended(&mut self, id: EntryId, demanded: u64) -> Result<bool> {
         if !self.entries.contains_key(&id) {
             return Ok(true);
         }
         let next = self.first().filter(|_| self.is_blocked(id)).unwrap_or(id);
         match &self.entries[&next].failure {
-            Some(Failure { path, error, at }) if *at > began => {
+            Some(Failure { path, error, began }) if *began > demanded => {
                 let message = format!(
                     "{path} is queued, but its upload has failed; `larder status --verbose` has \
                      the remedy"
