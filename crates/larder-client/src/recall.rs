@@ -12,16 +12,20 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use larder_core::{Error, Key, Path, Result, SnapshotName};
 use parking_lot::RwLock;
 
 use crate::{
     Caller, FrontEndKind,
-    filesystem::{BarrierKind, PeerBarrier, PeerBarriers, UnsavedChanges},
+    filesystem::{Barrier, BarrierKind, PeerBarrier, PeerBarriers, UnsavedChanges},
     mount_table::MountTable,
     queued_uploads::{PeerQueues, QueuedUploads, UploadScope, directory_part, has_marker_name},
 };
+
+/// Why a marker is refused.
+const LOST: &str = "a change that was made in this directory on a FUSE mount has been lost, so the \
+                    directory is incomplete; see `larder status` and the log";
 
 /// The upload queues that a node knows of.
 #[derive(Debug, Default)]
@@ -53,6 +57,12 @@ impl KnownQueues {
 
     pub(crate) fn unsaved(&self) -> Vec<Arc<dyn UnsavedChanges>> {
         self.unsaved.read().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Fails if `barrier` must report a lost change of this node.
+    pub(crate) async fn report_losses(&self, barrier: &Barrier) -> Result<()> {
+        let unsaved = self.unsaved();
+        join_all(unsaved.iter().map(|it| it.report_losses(barrier))).await.into_iter().collect()
     }
 
     pub(crate) fn are_used(&self) -> bool {
@@ -92,7 +102,10 @@ impl MountTable {
         let key = path.key.name();
         if has_marker_name(key) {
             let directory = Path::new(path.mount.clone(), Key::new(directory_part(key))?);
-            self.recall_complete(None, &directory).await?;
+            // Clients would repeat the request after `Unavailable`, and a loss fails only one.
+            self.recall_complete(None, &directory).await.map_err(|error| {
+                if error.is_marked_permanent() { Error::invalid(LOST) } else { error }
+            })?;
         }
         Ok(())
     }
@@ -116,9 +129,25 @@ impl MountTable {
         Box::pin(recall).await.map_err(|error| hide_cause(&error))
     }
 
-    /// Like [`Self::recall_except`] for all below `directory`, but passes over no silent node.
+    /// Like [`Self::recall_tree`], before a change that tells readers that `directory` is complete.
+    ///
+    /// Fails with a permanent `Unavailable` if a queued change below it was lost.
     pub(crate) async fn recall_complete(
         &self,
+        own: Option<&dyn QueuedUploads>,
+        directory: &Path,
+    ) -> Result<()> {
+        let kind = BarrierKind::Marker(self.queues.peer_barriers().map_or(0, |it| it.node()));
+        self.recall_tree(kind, own, directory).await?;
+        let Ok(mount) = self.mount(&directory.mount) else { return Ok(()) };
+        let barrier = Barrier::at(kind, &mount, &directory.key, &self.mounts());
+        Box::pin(self.queues.report_losses(&barrier)).await.map_err(|error| hide_cause(&error))
+    }
+
+    /// Like [`Self::recall_except`] for all below `directory`, but passes over no silent node.
+    pub(crate) async fn recall_tree(
+        &self,
+        kind: BarrierKind,
         own: Option<&dyn QueuedUploads>,
         directory: &Path,
     ) -> Result<()> {
@@ -132,7 +161,7 @@ impl MountTable {
             else {
                 return Ok(());
             };
-            peers.pass(PeerBarrier::new(BarrierKind::Marker, &mount, key.clone())).await
+            peers.pass(PeerBarrier::new(kind, &mount, key.clone())).await
         };
         Box::pin(recall).await.map_err(|error| hide_cause(&error))
     }
@@ -180,6 +209,9 @@ impl MountTable {
 /// The cause may name a file that the caller must not see, so only the log has it.
 fn hide_cause(error: &Error) -> Error {
     tracing::warn!(%error, "a call has failed, because a queued change has not reached the store");
+    if error.is_marked_permanent() {
+        return Error::unavailable(LOST).permanent();
+    }
     Error::unavailable(
         "a file that was written on a FUSE mount must reach the store first, but its upload has \
          failed or its node does not respond; see `larder status` and the log",

@@ -18,7 +18,7 @@ use larder_core::{Path, Result};
 
 use crate::{
     kept_note::{KEPT, KeptNote, KeptOrigin, NOTE},
-    staging::{StagedFile, Staging, remove, remove_data},
+    staging::{StagedFile, Staging, read_record, remove, remove_data},
     write_back::LOSS,
 };
 
@@ -68,10 +68,9 @@ impl StagedFile {
     }
 
     /// Moves the file to the `kept` directory and returns its new path.
-    fn keep(&self, origin: KeptOrigin) -> Result<PathBuf> {
+    fn keep(&self, note: &KeptNote) -> Result<PathBuf> {
         let number = self.path.with_file_name(KEPT).join(self.name());
-        let local_path = number.join(file_name(&origin.path));
-        let note = KeptNote { origin, is_unreported: true };
+        let local_path = number.join(file_name(&note.origin.path));
         // Order matters: after a crash at any step, the next process can identify the data by its
         // record or note.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&number);
@@ -110,9 +109,14 @@ impl Staging {
         path: &Path,
         reason: &str,
     ) -> Option<PathBuf> {
-        let kept = match staged.keep(KeptOrigin { path: path.clone(), why: reason.to_owned() }) {
+        let note = KeptNote {
+            origin: KeptOrigin { path: path.clone(), why: reason.to_owned() },
+            is_unreported: true,
+            was_queued: read_record(&staged.path).is_some_and(|it| it.queued.is_some()),
+        };
+        let kept = match staged.keep(&note) {
             Ok(local_path) => {
-                self.losses.record_kept(staged.path.with_extension(NOTE), path);
+                self.losses.record_kept(staged.path.with_extension(NOTE), note);
                 let shown = local_path.display();
                 tracing::error!(%path, kept = %shown, "a written file was not uploaded: {reason}");
                 Some(local_path)

@@ -30,6 +30,9 @@ pub(crate) struct KeptNote {
     /// Whether the next barrier that covers the file must fail.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unreported: bool,
+    /// Whether the file was in an upload queue, so that its program takes it to be written.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_queued: bool,
 }
 
 impl KeptNote {

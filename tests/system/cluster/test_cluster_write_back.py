@@ -13,7 +13,7 @@ from botocore.exceptions import ClientError
 from support.harness import FULL, WAIT_S, until
 from support.nodes import report
 from support.proxied_lake import error_of, settled
-from support.queuing_lake import sync
+from support.queuing_lake import pretend_reboot, sync
 
 
 class Pair:
@@ -231,6 +231,20 @@ def test_a_loss_fails_one_barrier_of_each_node_and_a_stopped_node_fails_none(pai
     (pair.here / pair.new_directory() / "last").write_text("last")
     pair.writer.stop()
     sync(pair.there)
+
+
+def test_a_lost_queue_fails_one_marker_of_another_node(pair, stored):
+    name = pair.new_directory()
+    sync(pair.here)
+    pair.queue(f"{name}/part", "queued")
+    pair.writer.kill()
+    pretend_reboot(pair.writer)
+    pair.writer.start()
+    marker = pair.there / name / "_SUCCESS"
+    assert error_of(marker.write_text, "first") == "EIO"
+    assert (settled(pair.reader), stored(f"{name}/")) == ({f"{name}/_SUCCESS": b"first"}, {f"{name}/": b""})
+    marker.write_text("second")
+    assert [error_of(sync, pair.there / name) for _ in range(3)] == ["EIO", "EIO", None]
 
 
 @pytest.mark.parametrize("restart", [False, True])

@@ -1,16 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """`sync`, `larder flush` and `larder stop` succeed only if the store has all that they cover, whatever became of an upload."""
 
+import json
 import os
-import pathlib
 import shutil
 import subprocess
 import time
 
 import pytest
-from support.harness import ROOT, WAIT_S, until
+from botocore.exceptions import ClientError
+from support.harness import ROOT, WAIT_S, call, until
 from support.proxied_lake import error_of, settled
-from support.queuing_lake import HELD, QueuingLake, sync
+from support.queuing_lake import HELD, QueuingLake, pretend_reboot, sync
 from support.trees import MIB
 from support.uploads import waiting
 
@@ -34,12 +35,6 @@ def lake(unmounted):
 
 def code_of(lake, *command):
     return lake.larder.cli(*command, check=False).returncode
-
-
-def pretend_reboot(larder):
-    this_boot = pathlib.Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
-    for record in [*larder.state.glob("staging/*.json"), *larder.state.glob("staging/*.name")]:
-        record.write_bytes(record.read_bytes().replace(this_boot, b"an earlier boot"))
 
 
 @pytest.mark.parametrize("restart", [None, "kill"])
@@ -119,6 +114,47 @@ def test_a_queue_counts_in_every_mount_that_shows_its_files(unmounted):
     assert lake.stored() == {}
     lake.proxy.faults()
     assert (inner / "file").read_text() == "held"
+
+
+def test_an_upload_that_began_before_a_barrier_does_not_fail_it(lake):
+    lake.hold()
+    lake.proxy.delay(delay_ms=700)
+    until(lambda: json.loads(call(f"{lake.proxy.control}/faults"))[0]["fired"])
+    lake.proxy.faults()
+    lake.proxy.delay(delay_ms=0)
+    sync(lake.root)
+    assert lake.stored() == {HELD: b"held"}
+
+
+@pytest.mark.parametrize("route", ["close", "rename", "s3"])
+def test_a_marker_fails_once_for_a_queued_file_that_a_reboot_has_set_aside(lake, route):
+    lake.hold()
+    lake.larder.kill()
+    pretend_reboot(lake.larder)
+    lake.proxy.faults()
+    lake.larder.start()
+    lake.restart("kill")
+    (lake.root / "other").mkdir()
+    lake.write("other/_SUCCESS", "")
+    lake.write("next", "ok")
+
+    def mark():
+        if route == "close":
+            return error_of(lake.write, "held/_SUCCESS", "ok")
+        if route == "rename":
+            return error_of(os.rename, lake.root / "next", lake.root / "held/_SUCCESS")
+        try:
+            lake.larder.s3.put_object(Bucket="lake", Key="held/_SUCCESS", Body=b"ok")
+        except ClientError as error:
+            return error.response["ResponseMetadata"]["HTTPStatusCode"]
+        return None
+
+    assert mark() == (400 if route == "s3" else "EIO")
+    settled(lake.larder)
+    assert lake.stored("held/_") == {}
+    assert mark() is None
+    assert [error_of(sync, lake.root) for _ in range(2)] == ["EIO", None]
+    assert lake.texts()["held/_SUCCESS"] == "ok"
 
 
 def test_a_file_that_is_set_aside_fails_the_next_barrier_and_every_stop(unmounted):

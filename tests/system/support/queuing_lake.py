@@ -3,6 +3,7 @@
 
 import json
 import os
+import pathlib
 
 from support.harness import until
 from support.proxied_lake import ProxiedLake, error_of
@@ -55,6 +56,12 @@ class QueuingLake(ProxiedLake):
     def restart(self, how):
         getattr(self.larder, how)()
         self.larder.start()
+
+
+def pretend_reboot(larder):
+    this_boot = pathlib.Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
+    for record in [*larder.state.glob("staging/*.json"), *larder.state.glob("staging/*.name")]:
+        record.write_bytes(record.read_bytes().replace(this_boot, b"an earlier boot"))
 
 
 def sync(path):

@@ -11,16 +11,19 @@ use serde::{Deserialize, Serialize};
 /// Who passes a barrier. That decides what it waits for, and whether a lost change fails it.
 ///
 /// A change is *lost* if it will never reach the store: it was set aside, or the store denied it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BarrierKind {
     /// `fsync`, `sync` or `larder flush` on this node. Each loss fails one of them.
     Flush,
     /// The same on the node with this id. Each loss fails one for each node, and still counts here.
     PeerFlush(u64),
-    /// A marker, or the rename or removal of a directory. It waits only for queued changes and
-    /// failed uploads. No loss fails it.
-    Marker,
+    /// A marker, or the rename of a directory, on the node with this id. It waits only for queued
+    /// changes and failed uploads. The loss of a queued change fails one of them for each node,
+    /// unless a flush has reported it there.
+    Marker(u64),
+    /// The removal or replacement of a directory. It waits like a marker, but no loss fails it.
+    Removal,
     /// A command that is about to end the server, and reports the losses itself afterwards.
     Stop,
     /// The end of the process, which waits only for queued changes. A loss fails it unless such a
@@ -72,7 +75,7 @@ pub trait UnsavedChanges: Debug + Send + Sync {
     /// Fails with `Unavailable` if one of them can't be sent.
     async fn wait_until_stored(&self, barrier: &Barrier) -> Result<()>;
 
-    /// Fails with `Unavailable` if `barrier` must report a lost change.
+    /// Fails with a permanent `Unavailable` if `barrier` must report a lost change.
     async fn report_losses(&self, barrier: &Barrier) -> Result<()>;
 
     /// Returns the failed uploads outside a queue, the losses that this node has not reported, and
@@ -114,7 +117,7 @@ impl Barrier {
     }
 
     /// Returns the barrier at and below `key` of `mount`.
-    pub(super) fn at(
+    pub(crate) fn at(
         kind: BarrierKind,
         mount: &MountRecord,
         key: &Key,

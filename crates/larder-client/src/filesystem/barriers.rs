@@ -57,7 +57,7 @@ impl Filesystem {
     pub async fn flush_for_peer(&self, barrier: PeerBarrier) -> Result<()> {
         let barrier = Barrier::from_peer(barrier, &self.mounts());
         self.wait_on_node(&barrier).await?;
-        self.report_losses(&barrier).await
+        self.mounts.queues.report_losses(&barrier).await
     }
 
     /// Returns the changes of this node that fail a barrier, although they are in no upload queue.
@@ -89,7 +89,7 @@ impl Filesystem {
                 self.flush_on_peers(top).await?;
             }
             // Last, because a loss is reported only once.
-            self.report_losses(barrier).await
+            self.mounts.queues.report_losses(barrier).await
         };
         let passed = Box::pin(passed).await;
         // The caller may now release this machine.
@@ -102,11 +102,6 @@ impl Filesystem {
     async fn wait_on_node(&self, barrier: &Barrier) -> Result<()> {
         let unsaved = self.mounts.queues.unsaved();
         join_all(unsaved.iter().map(|it| it.wait_until_stored(barrier))).await.into_iter().collect()
-    }
-
-    async fn report_losses(&self, barrier: &Barrier) -> Result<()> {
-        let unsaved = self.mounts.queues.unsaved();
-        join_all(unsaved.iter().map(|it| it.report_losses(barrier))).await.into_iter().collect()
     }
 
     async fn flush_on_peers(&self, top: &Path) -> Result<()> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_core::{Path, Result};
 
-use super::Filesystem;
+use super::{BarrierKind, Filesystem};
 use crate::{QueuedUploads, UploadScope};
 
 impl Filesystem {
@@ -31,8 +31,18 @@ impl Filesystem {
         self.mounts.recall_except(own, scope)
     }
 
-    /// Like [`Self::recall`], before a change that tells readers that `directory` is complete.
-    /// Also fails if a silent node has announced a queue there.
+    /// Like [`Self::recall`], before `directory` is removed or replaced. Also fails if a silent node
+    /// has announced a queue there.
+    pub fn recall_for_removal(
+        &self,
+        own: Option<&dyn QueuedUploads>,
+        directory: &Path,
+    ) -> impl Future<Output = Result<()>> {
+        self.mounts.recall_tree(BarrierKind::Removal, own, directory)
+    }
+
+    /// Like [`Self::recall_for_removal`], before a change that tells readers that `directory` is
+    /// complete. Also fails, permanently, if a queued change there was lost.
     pub fn recall_complete(
         &self,
         own: Option<&dyn QueuedUploads>,

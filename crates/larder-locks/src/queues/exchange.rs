@@ -285,15 +285,15 @@ impl QueueExchange {
     pub(super) async fn send_recall(&self, holder: u64, recall: Recall) -> Result<RecallOutcome> {
         let message = QueueMessage::RecallDirectories(recall);
         let asked = self.members.now();
+        let failure = |cause: &str| Error::unavailable(format!("on node {holder:016x}: {cause}"));
         match self.members.call(holder, &message, RECALL_TIMEOUT).await {
             Ok(RecallReply::Stored(settled)) => {
                 let mut announced = self.announced.write();
                 settled.iter().for_each(|uri| announced.remove_if_older(holder, uri, asked));
                 Ok(RecallOutcome::Stored)
             }
-            Ok(RecallReply::Failed(cause)) => {
-                Err(Error::unavailable(format!("on node {holder:016x}: {cause}")))
-            }
+            Ok(RecallReply::Failed(cause)) => Err(failure(&cause)),
+            Ok(RecallReply::Lost(cause)) => Err(failure(&cause).permanent()),
             Ok(RecallReply::Pending) => Ok(RecallOutcome::Pending),
             Err(_) => Ok(RecallOutcome::Silent),
         }
@@ -318,6 +318,7 @@ impl QueueExchange {
                 directories.retain(|uri| self.own.lock().close_if_drained(uri, self.members.now()));
                 RecallReply::Stored(self.settled(directories).await)
             }
+            Some(Err(error)) if error.is_marked_permanent() => RecallReply::Lost(error.to_string()),
             Some(Err(error)) => RecallReply::Failed(error.to_string()),
             None => RecallReply::Pending,
         }

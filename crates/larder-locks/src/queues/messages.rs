@@ -84,4 +84,6 @@ pub(super) enum RecallReply {
     Pending,
     /// One has not reached the store, for this reason.
     Failed(String),
+    /// One will never reach the store, for this reason.
+    Lost(String),
 }

@@ -30,10 +30,10 @@ struct Loss {
     path: Option<Path>,
     /// The note or the `.lost` file.
     file: PathBuf,
-    /// The other nodes whose barriers have failed because of it.
-    told_peers: BTreeSet<u64>,
-    /// Whether a command that ends the server is going to report it.
-    is_told_to_stop: bool,
+    /// Whether its program was told that the change had succeeded.
+    was_acknowledged: bool,
+    /// The barriers that have met it, and after which it still counts.
+    met: BTreeSet<BarrierKind>,
 }
 
 impl Losses {
@@ -53,9 +53,9 @@ impl Losses {
         self.write(staged, None);
     }
 
-    /// Like [`Self::record`], for a file that was set aside with this `note`.
-    pub(crate) fn record_kept(&self, note: PathBuf, path: &Path) {
-        self.insert(Loss::new(Some(path.clone()), note));
+    /// Like [`Self::record`], for a file that was set aside with the `note` in `file`.
+    pub(crate) fn record_kept(&self, file: PathBuf, note: KeptNote) {
+        self.insert(Loss::kept(file, note));
     }
 
     fn write(&self, staged: &LocalPath, path: Option<Path>) {
@@ -107,16 +107,21 @@ impl Losses {
 
 impl Loss {
     fn new(path: Option<Path>, file: PathBuf) -> Self {
-        Self { path, file, told_peers: BTreeSet::new(), is_told_to_stop: false }
+        Self { path, file, was_acknowledged: true, met: BTreeSet::new() }
+    }
+
+    fn kept(file: PathBuf, note: KeptNote) -> Self {
+        Self { was_acknowledged: note.was_queued, ..Self::new(Some(note.origin.path), file) }
     }
 
     fn read(file: PathBuf) -> Option<Self> {
-        let path = match file.extension()?.to_str()? {
-            LOSS => serde_json::from_slice(&fs::read(&file).ok()?).ok(),
-            NOTE => Some(KeptNote::read(&file).filter(|it| it.is_unreported)?.origin.path),
-            _ => return None,
-        };
-        Some(Self::new(path, file))
+        match file.extension()?.to_str()? {
+            LOSS => Some(Self::new(serde_json::from_slice(&fs::read(&file).ok()?).ok(), file)),
+            NOTE => {
+                KeptNote::read(&file).filter(|it| it.is_unreported).map(|it| Self::kept(file, it))
+            }
+            _ => None,
+        }
     }
 
     fn has_note(&self) -> bool {
@@ -135,13 +140,17 @@ impl Loss {
                 self.record_report();
                 true
             }
-            BarrierKind::PeerFlush(node) => self.told_peers.insert(node),
-            BarrierKind::Marker => false,
+            BarrierKind::PeerFlush(_) => self.met.insert(kind),
+            BarrierKind::Marker(node) => {
+                let is_known = self.met.contains(&BarrierKind::PeerFlush(node));
+                self.was_acknowledged && !is_known && self.met.insert(kind)
+            }
+            BarrierKind::Removal => false,
             BarrierKind::Stop => {
-                self.is_told_to_stop = true;
+                self.met.insert(kind);
                 false
             }
-            BarrierKind::Exit => !self.is_told_to_stop,
+            BarrierKind::Exit => !self.met.contains(&BarrierKind::Stop),
         }
     }
 
@@ -166,5 +175,6 @@ fn failure(paths: &[Option<Path>]) -> Result<()> {
     Err(Error::unavailable(format!(
         "the change of {first}{more} has not reached the store; the log says why, and `larder \
          status --verbose` shows the files that were set aside"
-    )))
+    ))
+    .permanent())
 }

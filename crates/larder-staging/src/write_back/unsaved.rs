@@ -65,7 +65,7 @@ impl UnsavedChanges for Drafts {
 /// Returns whether a barrier waits for a draft outside the upload queues.
 fn is_awaited(draft: &Draft, kind: BarrierKind) -> bool {
     let state = draft.lock();
-    if kind == BarrierKind::Marker {
+    if matches!(kind, BarrierKind::Marker(_) | BarrierKind::Removal) {
         // The markers of two nodes must not wait for each other.
         return state.is_stranded() && !is_marker(state.path.key.as_str(), state.stat.length);
     }

@@ -49,15 +49,23 @@ impl Names {
 
     /// Waits until the store has the changes in `scope` that other mounts have queued.
     pub(crate) async fn recall(&self, scope: UploadScope<'_>) -> Result<()> {
-        let own = self.drafts.as_deref().map(|it| it as &dyn QueuedUploads);
-        self.namespace.filesystem.recall(own, scope).await
+        self.namespace.filesystem.recall(self.own_queues(), scope).await
     }
 
-    /// Like [`Self::recall`], for all that is below `directory`, which is about to be renamed,
-    /// removed or marked as complete. So this also fails if a silent node has a queue there.
+    /// Like [`Self::recall`], for all that is below `directory`, which is about to be removed or
+    /// replaced. So this also fails if a silent node has a queue there.
     pub(crate) async fn recall_below(&self, directory: &Path) -> Result<()> {
-        let own = self.drafts.as_deref().map(|it| it as &dyn QueuedUploads);
-        self.namespace.filesystem.recall_complete(own, directory).await
+        self.namespace.filesystem.recall_for_removal(self.own_queues(), directory).await
+    }
+
+    /// Like [`Self::recall_below`], for a directory that is about to be renamed or marked as
+    /// complete. So this also fails, permanently, if a queued change there was lost.
+    pub(crate) async fn recall_complete(&self, directory: &Path) -> Result<()> {
+        self.namespace.filesystem.recall_complete(self.own_queues(), directory).await
+    }
+
+    fn own_queues(&self) -> Option<&dyn QueuedUploads> {
+        self.drafts.as_deref().map(|it| it as &dyn QueuedUploads)
     }
 
     /// If `file` is a marker, waits for what other mounts have queued in and below its directory.
@@ -66,7 +74,7 @@ impl Names {
         if !is_marker(key, length) {
             return Ok(());
         }
-        self.recall_below(&Path::new(file.mount.clone(), Key::new(directory_part(key))?)).await
+        self.recall_complete(&Path::new(file.mount.clone(), Key::new(directory_part(key))?)).await
     }
 
     /// Waits for the queued removal or creation of a name that is about to be used.

@@ -41,7 +41,12 @@ impl Renames {
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
         let changes = self.names.rename_locks.exclude(&rename, Intent::Change).await;
         self.names.wait_for_queue(from).await?;
-        self.names.recall_below(from).await?;
+        // A loss of this node must fail one rename, not two.
+        let recalled = self.names.recall_complete(from).await;
+        if recalled.as_ref().is_err_and(Error::is_marked_permanent) {
+            drafts.staging.report_losses(from)?;
+        }
+        recalled?;
         self.names.recall_below(to).await?;
         self.names.directories.save_below(to).await?;
         self.names.directories.save_below(from).await?;

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{Result, TaskKind};
+use larder_core::{Error, Result, TaskKind};
 use larder_staging::{Draft, SaveTrigger};
 
 use super::{pipeline::SaveReason, state::SavePipeline};
@@ -30,12 +30,20 @@ impl SavePipeline {
         Ok(is_queued)
     }
 
-    /// If the draft is a marker, waits for what other mounts have queued in its directory.
-    pub(super) async fn recall_for_marker(&self, draft: &Draft) -> Result<()> {
-        if !(self.namespace.filesystem.has_queues() && draft.has_unsaved_data()) {
+    /// If the draft is a marker, waits for what other mounts have queued in its directory. Sets
+    /// it aside if a change there was lost, because a retry would not hear of that again.
+    pub(super) async fn recall_for_marker(&self, draft: &Arc<Draft>) -> Result<()> {
+        if !draft.has_unsaved_data() {
             return Ok(());
         }
-        Box::pin(self.names.recall_for_marker(&draft.path(), draft.stat().length)).await
+        let path = draft.path();
+        let recalled = Box::pin(self.names.recall_for_marker(&path, draft.stat().length)).await;
+        if recalled.as_ref().is_err_and(Error::is_marked_permanent) {
+            draft.give_up_followers().await?;
+            draft.give_way("it is a marker, and a change in its directory has been lost");
+            self.versions.forget_if_abandoned(draft);
+        }
+        recalled
     }
 
     /// The claim brings the draft up to date, and the permit keeps it so until its upload.
