@@ -6,6 +6,7 @@ import os
 import pathlib
 import re
 import socket
+import struct
 import subprocess
 import tempfile
 import time
@@ -106,6 +107,27 @@ def test_a_mounted_directory_has_its_real_owners_and_modes(top, larder_on, minio
     assert trace(edits + READS, node.fuse / "lake") == trace(edits + READS, top / "local")
     node.stop(), (top / "store/ana/shared").chmod(0o700), node.start()
     assert trace([(1002, "ls ana/shared")], node.fuse / "lake")[0][1] != 0, "a recorded mode does not outlast the real one"
+
+
+def test_a_mounted_directory_admits_nobody_whom_an_acl_keeps_out(top, larder_on, minio):
+    user, named_user, group, named_group, mask, other = 1, 2, 4, 8, 16, 32
+    acls = {
+        "shared": [(user, 6, -1), (named_user, 6, 1003), (group, 0, -1), (mask, 6, -1), (other, 0, -1)],
+        "barred-user": [(user, 6, -1), (named_user, 0, 1002), (group, 4, -1), (mask, 4, -1), (other, 4, -1)],
+        "barred-group": [(user, 6, -1), (group, 4, -1), (named_group, 0, 1004), (mask, 4, -1), (other, 4, -1)],
+        "directory": [(user, 7, -1), (named_user, 7, 1003), (group, 0, -1), (mask, 7, -1), (other, 0, -1)],
+    }
+    packed = {name: struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *it) for it in acl) for name, acl in acls.items()}
+    for place in top / "store", top / "local":
+        place.mkdir()
+        trace([(0, "mkdir directory; echo secret | tee shared barred-user barred-group directory/f; chown 1001:1002 *")], place)
+        for name, acl in packed.items():
+            os.setxattr(place / name, "system.posix_acl_access", acl)
+    node = mount_directory(larder_on, minio, top, top / "store", "fuse.allow_other = true")
+    steps = [(1001, "echo more >> shared; touch barred-user"), (1001, "cat shared"), (1002, "echo >> shared"), (1004, "cat barred-group")]
+    steps += [(1002, f"cat {it}") for it in ["shared", "barred-user", "barred-group", "directory/f"]]
+    assert trace(steps, node.fuse / "lake") == trace(steps, top / "local")
+    assert {name: os.getxattr(top / "store" / name, "system.posix_acl_access") for name in acls} == packed
 
 
 @pytest.mark.parametrize("writable", [[], ["lake"]])

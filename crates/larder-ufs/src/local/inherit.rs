@@ -22,12 +22,13 @@ use rustix::{
     path::Arg,
 };
 
-use super::fingerprint::Fingerprint;
+use super::{
+    acl::{ACL_XATTR, granted_permissions},
+    fingerprint::Fingerprint,
+};
 
 /// The default permissions of a file, apart from the execute bits.
 const DEFAULT_MODE: u32 = 0o644;
-/// The extended attribute that holds the POSIX ACL on most file systems.
-const ACL_XATTR: &[u8] = b"system.posix_acl_access";
 /// Extended attributes that describe, sign or grant privileges to the content. They are not
 /// inherited.
 const CONTENT_XATTRS: [&[u8]; 4] =
@@ -67,7 +68,9 @@ impl ReplacedFile {
         requested: Option<u16>,
         is_exact: bool,
     ) -> Result<()> {
-        let inherited = permissions(self.stat.st_mode & 0o777, requested);
+        let real = self.stat.st_mode & 0o777;
+        let shown = granted_permissions(&self.file, real as u16);
+        let inherited = permissions(real, requested.filter(|it| *it != shown));
         let mut permissions = requested.filter(|_| is_exact).map_or(inherited, u32::from);
         let owner = Uid::from_raw(self.stat.st_uid);
         let group = Gid::from_raw(self.stat.st_gid);

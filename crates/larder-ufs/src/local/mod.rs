@@ -27,10 +27,11 @@
 //!   which are excluded
 //! - `read`, `list` (with `walk` and `entries`), `write` (with `destination` and `inherit`): the
 //!   operations
-//! - `native`: owners, ACLs and extended attributes of copies
+//! - `native`: owners, ACLs and extended attributes of copies; `acl`: the mode that an ACL leaves
 //! - `thread_pool`: runs short operations
 //! - `tree_listing`: recursive listings for jobs
 
+mod acl;
 mod destination;
 mod directories;
 mod entries;

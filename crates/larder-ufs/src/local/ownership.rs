@@ -15,6 +15,7 @@ use rustix::{
 };
 
 use super::{
+    acl::granted_permissions,
     directories::{DIRECTORY, IMPLICIT_XATTR},
     fingerprint::Fingerprint,
     xattr,
@@ -30,7 +31,9 @@ pub(super) fn status(directory: &OwnedFd) -> Result<FileStatus> {
     if matches!(fgetxattr(open, xattr::NAME, &mut [0; 0][..]), Ok(_) | Err(Errno::NODATA)) {
         attributes.set_user_value(RECORDS_OWNERS, String::new());
     }
-    Ownership { mode: Some(stat.st_mode), ..fingerprint.foreign_owners() }
+    let granted = granted_permissions(open, fingerprint.permissions);
+    let mode = stat.st_mode & !u32::from(fingerprint.permissions & !granted);
+    Ownership { mode: Some(mode), ..fingerprint.foreign_owners() }
         .report_as_native(&mut attributes);
     Ok(FileStatus { attributes: Some(attributes.into()), ..fingerprint.listing_status() })
 }

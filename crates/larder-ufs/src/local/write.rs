@@ -37,6 +37,7 @@ use tokio::sync::mpsc;
 use crate::{NewFile, WritePrecondition};
 
 use super::{
+    acl::granted_permissions,
     destination::{WriteDestination, split},
     directories::{ATTEMPTS_MAX, DIRECTORY, create_explicit, create_new, prune},
     inherit::ReplacedFile,
@@ -230,8 +231,8 @@ pub(super) fn copy(
     let stat = fstat(&source.file).map_err(failed_on)?;
     if from == to {
         let Some(posix) = posix else { return Ok(source.status()) };
-        let permissions =
-            posix.permissions.filter(|requested| u32::from(*requested) != stat.st_mode & 0o777);
+        let shown = granted_permissions(&source.file, (stat.st_mode & 0o777) as u16);
+        let permissions = posix.permissions.filter(|requested| *requested != shown);
         let stat = check_fence()
             .and_then(|()| set_time(&source.file, posix.modified))
             .and_then(|()| xattr::replace(&source.file, attributes))

@@ -19,6 +19,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    acl::granted_permissions,
     fingerprint::{Fingerprint, has_full_stat},
     inherit::displayed_mode,
 };
@@ -42,9 +43,9 @@ struct StoredAttributes {
 /// Returns the metadata of an open file, including attributes. The mode is included only if it
 /// differs from the default.
 pub(super) fn status(file: impl AsFd, fingerprint: &Fingerprint) -> FileStatus {
-    let mut attributes = read(file, fingerprint);
+    let mut attributes = read(&file, fingerprint);
     let has_mode = attributes.user_value("mode").is_some();
-    let permissions = Some(fingerprint.permissions)
+    let permissions = Some(granted_permissions(file, fingerprint.permissions))
         .filter(|it| has_mode || displayed_mode((*it).into()) != u32::from(*it));
     PosixMetadata { permissions, modified: None }.apply_to(&mut attributes);
     fingerprint.foreign_owners().report_as_native(&mut attributes);

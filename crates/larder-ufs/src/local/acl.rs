@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reduces a POSIX ACL to permission bits that admit nobody whom the ACL keeps out.
+//!
+//! The FUSE mount enforces only a mode. The real mode of a file with an ACL is too wide for that:
+//! its group bits are the ACL's mask, and it knows nothing of the users who are denied by name.
+
+use std::os::fd::{AsFd, AsRawFd};
+
+use rustix::{
+    fs::{fgetxattr, getxattr},
+    io::Errno,
+};
+
+/// The extended attribute that holds the ACL.
+pub(super) const ACL_XATTR: &[u8] = b"system.posix_acl_access";
+/// Room for about 500 entries. A longer ACL leaves only the owner's permissions.
+const LENGTH_MAX: usize = 4 << 10;
+/// The length of the version number that precedes the entries (`linux/posix_acl_xattr.h`).
+const HEADER_LENGTH: usize = 4;
+/// An entry is a tag and permissions of two bytes each, and an id of four, in little-endian order.
+const ENTRY_LENGTH: usize = 8;
+const NAMED_USER: u8 = 0x02;
+const OWNING_GROUP: u8 = 0x04;
+const NAMED_GROUP: u8 = 0x08;
+
+/// Returns those of the real `permissions` of `file` that its ACL gives to all whom they concern.
+pub(super) fn granted_permissions(file: impl AsFd, permissions: u16) -> u16 {
+    // Without a mask, the kernel ignores the ACL.
+    if permissions & 0o070 == 0 {
+        return permissions;
+    }
+    let mut acl = [0; LENGTH_MAX];
+    let read = match fgetxattr(&file, ACL_XATTR, &mut acl[..]) {
+        // The file is open only as a path.
+        Err(Errno::BADF) => {
+            let path = format!("/proc/self/fd/{}", file.as_fd().as_raw_fd());
+            getxattr(path, ACL_XATTR, &mut acl[..])
+        }
+        read => read,
+    };
+    match read {
+        Ok(length) => narrow(permissions, acl.get(HEADER_LENGTH..length).unwrap_or_default()),
+        Err(Errno::RANGE) => permissions & 0o700,
+        Err(_) => permissions,
+    }
+}
+
+fn narrow(permissions: u16, entries: &[u8]) -> u16 {
+    let mask = permissions >> 3 & 0o7;
+    let (entries, _) = entries.as_chunks::<ENTRY_LENGTH>();
+    entries.iter().fold(permissions, |narrowed, &[tag, _, granted, ..]| {
+        let denied = !(u16::from(granted) & mask) & 0o7;
+        match tag {
+            // That user may be in the file's group, or not.
+            NAMED_USER => narrowed & !(denied << 3 | denied),
+            OWNING_GROUP => narrowed & !(denied << 3),
+            NAMED_GROUP => narrowed & !denied,
+            _ => narrowed,
+        }
+    })
+}
