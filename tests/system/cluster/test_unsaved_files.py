@@ -11,6 +11,8 @@ from io import FileIO
 
 import pytest
 from support.harness import until
+from support.proxied_lake import error_of
+from support.queuing_lake import sync
 
 
 @pytest.fixture
@@ -56,6 +58,17 @@ def test_tail_prints_each_line_of_a_running_job_once(lakes, stored, tmp_path, be
             finally:
                 tail.kill()
     assert (tmp_path / "seen").read_bytes() == stored("out")["out"]
+
+
+def test_fsync_on_another_node_stores_an_open_file_or_fails(lakes, stored):
+    (lakes[0] / "rewritten").write_bytes(b"old")
+    with FileIO(lakes[0] / "new", "w") as new, FileIO(lakes[0] / "rewritten", "w") as rewritten:
+        new.write(b"new"), rewritten.write(b"half")
+        until(lambda: (lakes[1] / "rewritten").read_bytes() == b"half")
+        assert [error_of(sync, lakes[1] / it) for it in ["new", "rewritten"]] == [None, "EIO"]
+        assert stored("") == {"new": b"new", "rewritten": b"old"}
+        new.write(b" and more")
+    assert stored("") == {"new": b"new and more", "rewritten": b"half"}
 
 
 def test_a_rewrite_that_another_node_reads_replaces_nothing_until_it_ends(lakes, stored):

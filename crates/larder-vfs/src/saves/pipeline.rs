@@ -39,9 +39,8 @@ impl SavePipeline {
     pub(crate) async fn sync(&self, request: Request, handle: u64) -> Result<()> {
         let Ok(handle) = self.handles.drafts.get(handle) else {
             // A reader that was there before the writer has no handle of the draft.
-            let inode = self.handles.inode_of(handle).ok().and_then(|it| self.names.inodes.get(it));
-            let Some(inode) = inode else { return Ok(()) };
-            return self.sync_reader(&inode).await;
+            let Ok(number) = self.handles.inode_of(handle) else { return Ok(()) };
+            return Box::pin(self.sync_reader(number)).await;
         };
         let save = Box::pin(self.save(&handle.draft, SaveReason::Flush(&handle)));
         let save = pin!(with_grant(handle.grant.clone(), save));

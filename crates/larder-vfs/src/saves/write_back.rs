@@ -61,9 +61,12 @@ impl SavePipeline {
 
     /// Syncs a file that is open only for reading, as `sync FILE` does.
     ///
-    /// Fails if its queued upload does, or has been set aside.
-    pub(super) async fn sync_reader(&self, inode: &Inode) -> Result<()> {
-        if let Inode::Draft(draft) = inode {
+    /// Fails if its queued upload does, or has been set aside, or another node can't save it yet.
+    pub(super) async fn sync_reader(&self, number: u64) -> Result<()> {
+        let unsaved = |cause| Error::unavailable("the file is not stored yet").with_source(cause);
+        self.versions.recall(number).await.map_err(unsaved)?;
+        let Some(inode) = self.names.inodes.get(number) else { return Ok(()) };
+        if let Inode::Draft(draft) = &*inode {
             draft.wait_for_upload().await?;
         }
         let Some((drafts, path)) = self.names.drafts.as_ref().zip(inode.file_path()) else {
