@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """A write that asks for encryption or tags gets them, or fails."""
 
+import contextlib
+
 import pytest
 from support.clouds import AZURE_KEY, Azure, mounted
 from support.named_keys import code
-from support.relay import Relay
+from support.relay import Relay, error
 from support.servers import Lake
 from support.stores import mount
 
@@ -35,14 +37,54 @@ def test_a_cloud_that_always_encrypts_takes_only_its_own_key(tmp_path):
         assert outcomes(larder, ServerSideEncryption="AES256") == {"ok"}
 
 
-@pytest.mark.parametrize(("is_ignored", "outcome"), [(True, "NotImplemented"), (False, "ok")])
-def test_an_s3_server_that_ignores_encryption_gets_no_such_write(minio, larder_on, is_ignored, outcome):
-    def as_another_server(request):
-        status, headers, body = request.forward()
-        return status, {name: it for name, it in headers.items() if name != "server" and not (is_ignored and name == HEADER)}, body
+def another_server(is_ignored=True, may_delete=True):
+    """Hides that the server is MinIO, whose behaviour Larder knows."""
 
+    def answer(request):
+        if not may_delete and request.command == "DELETE" and "uploadId" not in request.query:
+            return error(403, "AccessDenied")
+        status, headers, body = request.forward()
+        return status, {name: it for name, it in headers.items() if name != "server" and not (is_ignored and name.startswith(HEADER))}, body
+
+    return answer
+
+
+@pytest.mark.parametrize("may_delete", [True, False])
+@pytest.mark.parametrize(("is_ignored", "outcome"), [(True, "NotImplemented"), (False, "ok")])
+def test_an_s3_server_that_ignores_encryption_gets_no_such_write(minio, larder_on, is_ignored, outcome, may_delete):
     lake = Lake(minio, larder_on)
     with Relay(minio) as relay:
-        relay.intercept = as_another_server
+        relay.intercept = another_server(is_ignored, may_delete)
         assert outcomes(lake.start(endpoint=relay.url), ServerSideEncryption="AES256") == {outcome}
     assert lake.keys() == ["new"] * (not is_ignored) + ["source"]
+
+
+@pytest.mark.parametrize("is_ignored", [True, False])
+def test_the_encryption_in_write_headers_is_checked_on_every_route(minio, larder_on, tmp_path, is_ignored):
+    lake = Lake(minio, larder_on)
+    lake.put("from/a", b"x")
+    (tmp_path / "local").write_text("x")
+    with Relay(minio) as relay:
+        relay.intercept = another_server(is_ignored)
+        # The probe must not wait for the only request permit, which its writer holds.
+        config = mount(f"s3://{lake.bucket}", writable=True, endpoint=relay.url, max_concurrent_requests=1)
+        (larder := larder_on(minio, {}, config=f'{config}write_headers.{HEADER} = "AES256"', fuse=tmp_path / "mnt")).start()
+        with pytest.raises(OSError) if is_ignored else contextlib.nullcontext():
+            (larder.fuse / "lake/saved").write_text("x")
+        assert code(larder.s3.put_object, Bucket="lake", Key="put", Body=b"x") == ("NotImplemented" if is_ignored else "ok")
+        for command in ("cp", f"file://{tmp_path}/local", "/lake/uploaded"), ("cp", "-r", "/lake/from", "/lake/to"):
+            done = larder.cli(*command, check=False)
+            assert (done.returncode != 0, "ignores" in done.stdout + done.stderr) == (is_ignored, is_ignored), done.stderr
+        assert lake.keys() == ["from/a"] + ["put", "saved", "to/a", "uploaded"] * (not is_ignored)
+
+
+def test_an_edit_does_not_lose_the_encryption_that_it_inherits(minio, larder_on, tmp_path):
+    lake = Lake(minio, larder_on)
+    minio.s3.put_object(Bucket=lake.bucket, Key="secret", Body=b"x", ServerSideEncryption="AES256")
+    reads, writes = another_server(is_ignored=False), another_server()
+    with Relay(minio) as relay:
+        relay.intercept = lambda it: reads(it) if it.command in ("GET", "HEAD") and "/secret" in it.path else writes(it)
+        larder = lake.start(endpoint=relay.url, fuse=tmp_path / "mnt")
+        with pytest.raises(OSError), open(larder.fuse / "lake/secret", "a") as file:
+            file.write("y")
+        assert lake.head("secret")["ContentLength"] == 1

@@ -143,7 +143,6 @@ impl MountedStore {
         if let Some(name) = request.name.as_ref().filter(|_| !request.method.is_safe()) {
             s3.forget_written(name);
         }
-        Box::pin(s3.check_encryption(&request.headers)).await?;
         let check = s3.precondition_check(&mut request).await?;
         let _permit = self.acquire_write_permit().await;
         let key = s3.key_of(request.name.as_deref().unwrap_or_default()).to_owned();

@@ -19,7 +19,6 @@ use larder_core::{
     Attribute, Attributes, Error, ErrorKind, FileStatus, FixedCache, Key, Result, UnixMillis,
     Version,
     attribute::{Encryption, Lookups, StoreDefaults, field},
-    path::SNAPSHOTS,
 };
 use larder_xml::Element;
 use parking_lot::Mutex;
@@ -349,15 +348,9 @@ impl S3Store {
     }
 
     /// Learns the bucket's default encryption without the permission to read it: the response that
-    /// begins an upload names it. The upload is aborted, and leaves nothing.
+    /// begins an upload names it.
     async fn probe_encryption(&self) -> Result<BucketSetting> {
-        let name = format!("{}{SNAPSHOTS}probe-encryption", self.client.endpoint.prefix());
-        let call = S3Call::new(Method::POST, Some(&name)).query(&[("uploads", "")]);
-        let reply = self.request("write", call).await?;
-        if let Some(id) = xml::parse(reply.body()).ok().and_then(|it| it.find_text("UploadId")) {
-            let query = [("uploadId", id.as_str())];
-            self.request("delete", S3Call::new(Method::DELETE, Some(&name)).query(&query)).await?;
-        }
+        let reply = self.probe_upload(HeaderMap::new(), |_| true).await?;
         let algorithm = reply.headers().get(field::S3_ENCRYPTION).and_then(|it| it.to_str().ok());
         let rule = algorithm.map(|it| format!("<Rule><SSEAlgorithm>{it}</SSEAlgorithm></Rule>"));
         let rule = rule.and_then(|it| xml::parse(it.as_bytes()).ok());

@@ -2,7 +2,10 @@
 //! Builds, signs and sends requests to one bucket.
 
 use std::{
-    sync::atomic::{AtomicI64, AtomicU8, Ordering},
+    sync::{
+        Weak,
+        atomic::{AtomicI64, AtomicU8, Ordering},
+    },
     time::Duration,
 };
 
@@ -12,7 +15,8 @@ use http::{
     header::{ACCEPT_ENCODING, CONTENT_LENGTH, SERVER},
 };
 use hyper::body::Incoming;
-use larder_core::{Clock, Credentials, Error, Result, UnixMillis};
+use larder_async_trait::async_trait;
+use larder_core::{Clock, Credentials, Error, Result, UnixMillis, attribute::field};
 
 use crate::{
     capabilities::{MissingCapability, StoreCapabilities},
@@ -51,6 +55,8 @@ pub(super) struct S3Call<'a> {
     pub(super) wait: Option<Duration>,
     /// Credentials to sign with instead of the mount's.
     pub(super) signer: Option<&'a Credentials>,
+    /// Whether the request is part of a probe, so that it holds no data and needs no probe itself.
+    pub(super) is_probe: bool,
 }
 
 impl<'a> S3Call<'a> {
@@ -64,6 +70,7 @@ impl<'a> S3Call<'a> {
             accepts_gzip: false,
             wait: None,
             signer: None,
+            is_probe: false,
         }
     }
 
@@ -73,13 +80,31 @@ impl<'a> S3Call<'a> {
 
     /// Returns a function that makes this request any number of times, with `body`.
     pub(super) fn repeatable(self, body: &'a str) -> impl Fn() -> Self + Send + Sync {
-        let Self { method, name, query, headers, accepts_gzip, wait, signer, .. } = self;
+        let Self { method, name, query, headers, accepts_gzip, wait, signer, is_probe, .. } = self;
         move || {
             let method = method.clone();
             let headers = headers.clone();
             let body = OutgoingBody::from_bytes(body.to_owned());
-            Self { method, name, query, headers, body, accepts_gzip, wait, signer }
+            Self { method, name, query, headers, body, accepts_gzip, wait, signer, is_probe }
         }
+    }
+
+    /// Returns whether the request creates an object or starts a multipart upload.
+    pub(super) fn creates_object(&self) -> bool {
+        let mut parameters = self.query.iter().map(|(name, _)| name.to_ascii_lowercase());
+        match self.method {
+            _ if self.name.is_none() => false,
+            Method::PUT => parameters.all(|name| name.starts_with("x-amz-")),
+            Method::POST => parameters.any(|name| name == "uploads"),
+            _ => false,
+        }
+    }
+
+    /// Returns the headers that ask for server-side encryption.
+    fn encryption_headers(&self) -> HeaderMap {
+        let headers = self.headers.iter();
+        let asked = headers.filter(|(name, _)| name.as_str().starts_with(field::S3_ENCRYPTION));
+        asked.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
     /// Returns the operation under which the metrics count this request.
@@ -115,6 +140,13 @@ impl ServerKind {
     }
 }
 
+/// Keeps data from a store that would ignore the request to encrypt it.
+#[async_trait]
+pub(super) trait EncryptionCheck: Send + Sync {
+    /// Fails with `Unsupported` if the store ignores the headers `asked`. May probe the store.
+    async fn check_encryption(&self, asked: &HeaderMap) -> Result<()>;
+}
+
 /// The S3 client for one bucket.
 #[derive(derive_more::Debug)]
 #[debug("BucketClient({endpoint:?})")]
@@ -127,6 +159,8 @@ pub(super) struct BucketClient {
     pub(super) meter: Option<Meter>,
     requester_pays: bool,
     write_headers: WriteHeaders,
+    /// The store that owns this client, if the client is used for writes.
+    pub(super) encryption_check: Option<Weak<dyn EncryptionCheck>>,
     /// The value of the `larder-via` header.
     via: Option<HeaderValue>,
     presence: BucketPresence,
@@ -165,6 +199,7 @@ impl BucketClient {
             meter: None,
             requester_pays,
             write_headers,
+            encryption_check: None,
             via,
             presence,
             date: AtomicI64::new(0),
@@ -183,8 +218,16 @@ impl BucketClient {
     /// Like [`Self::send`], without validation. Only for the probe that validation depends on.
     pub(super) async fn send_unchecked(&self, mut call: S3Call<'_>) -> Result<Response<Incoming>> {
         self.write_headers.add_to(&mut call);
+        if !call.is_probe
+            && call.creates_object()
+            && let asked = call.encryption_headers()
+            && !asked.is_empty()
+            && let Some(store) = self.encryption_check.as_ref().and_then(Weak::upgrade)
+        {
+            store.check_encryption(&asked).await?;
+        }
         let operation = call.operation();
-        let S3Call { method, name, query, headers, body, accepts_gzip, wait, signer } = call;
+        let S3Call { method, name, query, headers, body, accepts_gzip, wait, signer, .. } = call;
         let by_host = self.endpoint.virtual_hosted.as_deref();
         let by_host =
             by_host.filter(|_| self.capabilities.is_missing(MissingCapability::BucketInPath));

@@ -56,16 +56,26 @@ impl S3Store {
         verdict
     }
 
-    /// Writes a scratch object with `headers`, and returns the headers of the response.
-    pub(super) async fn probe_put(&self, headers: &[Header<'_>]) -> Result<HeaderMap> {
+    /// Writes a scratch object with `headers`. Returns whether `is_applied` accepts the headers of
+    /// the response, or else those of the object.
+    pub(super) async fn probe_put(
+        &self,
+        headers: &[Header<'_>],
+        is_applied: impl Fn(&HeaderMap) -> bool,
+    ) -> Result<bool> {
         let (mut probe, entry) = self.begin_probe("").await?;
         let put = async {
             probe.check_can_delete().await?;
-            probe.put(&probe.name.clone(), headers).await
+            let name = probe.name.clone();
+            if is_applied(&probe.put(&name, headers).await?.headers) {
+                return Ok(true);
+            }
+            let head = self.request("stat", S3Call::new(Method::HEAD, Some(&name))).await?;
+            Ok(is_applied(head.headers()))
         };
-        let response = Box::pin(put).await;
+        let verdict = Box::pin(put).await;
         probe.finish(entry).await;
-        Ok(response?.headers)
+        verdict
     }
 
     /// Names a scratch object, which ends with `suffix`, and journals it.
@@ -363,6 +373,7 @@ impl PreconditionProbe<'_> {
         body: &str,
     ) -> Result<ProbeResponse> {
         let store = self.store;
+        call.is_probe = true;
         for (name, text) in headers {
             call.headers.insert(name, value(text)?);
         }

@@ -90,11 +90,14 @@ impl S3Store {
         let mut client =
             BucketClient::new((endpoint, capabilities.clone()), settings, environment, clock)?;
         client.meter = Some(meter.clone());
-        let client = Arc::new(client);
         let gzip_hints = GzipHints::default();
         let is_executable = settings.executable;
+        let owned_by = |this: Weak<Self>| {
+            client.encryption_check = Some(this);
+            Arc::new(client)
+        };
         Ok(Arc::new_cyclic(|this| Self {
-            client,
+            client: owned_by(Weak::clone(this)),
             meter,
             skipped,
             memory,

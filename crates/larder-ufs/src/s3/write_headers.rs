@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use larder_core::{Error, Result};
 
 use super::client::S3Call;
@@ -48,19 +48,11 @@ impl WriteHeaders {
 
     /// Adds the default headers if `call` creates an object or starts a multipart upload.
     pub(super) fn add_to(&self, call: &mut S3Call<'_>) {
-        if self.0.is_empty() || call.name.is_none() {
+        if self.0.is_empty() || !call.creates_object() {
             return;
         }
         // Check the query parameters too, because presigned requests carry their headers there.
         let parameters: Vec<_> = call.query.iter().map(|(it, _)| it.to_ascii_lowercase()).collect();
-        let creates_object = match call.method {
-            Method::PUT => parameters.iter().all(|name| name.starts_with("x-amz-")),
-            Method::POST => parameters.iter().any(|name| name == "uploads"),
-            _ => false,
-        };
-        if !creates_object {
-            return;
-        }
         let present = call.headers.keys().map(HeaderName::as_str);
         let present: Vec<_> =
             present.chain(parameters.iter().map(String::as_str)).map(group).collect();
