@@ -79,6 +79,16 @@ def test_forms_name_their_files(make_larder, bucket, stored, tmp_path, anonymous
     assert stored() == dict.fromkeys(["signed/cat.txt", "plain/cat.txt"][:1 + anonymous], b"${filename}")
 
 
+@pytest.mark.parametrize(("more", "status"), [({}, 204), ({"success_action_status": "201"}, 201), ({"success_action_redirect": "http://127.0.0.1/done"}, 303)])
+def test_the_reply_to_a_form_names_the_object(writable, more, status):
+    signed = writable.s3.generate_presigned_post("lake", "a b/é.txt", dict(more), [more] if more else None)
+    form = [word for pair in signed["fields"].items() for word in ["--form-string", "=".join(pair)]]
+    command = ["curl", "-so/dev/null", "-w%{http_code} %header{etag} %header{location}", *form, "-Ffile=x;filename=x", f"{writable.url}/lake"]
+    answer, etag, location = subprocess.check_output(command, env=clean_environment(), timeout=30, text=True).split(" ")
+    assert (int(answer), etag) == (status, writable.s3.head_object(Bucket="lake", Key="a b/é.txt")["ETag"])
+    assert location.partition("?")[0] == more.get("success_action_redirect", f"{writable.url}/lake/a%20b%2F%C3%A9.txt")
+
+
 def test_large_copies_between_stores_go_by_parts(make_larder, bucket, stored, tmp_path):
     files, body = tmp_path / "files", os.urandom(9 << 20)
     files.mkdir()

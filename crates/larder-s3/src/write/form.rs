@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use http_body_util::BodyExt;
 use larder_xml::Element;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{
     Body, S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result,
     dto::{ETag, PostObjectInput, PostObjectOutput, Tagging},
@@ -27,6 +27,8 @@ use crate::{
 
 /// Maximum size of an error document from the store.
 const DOCUMENT_MAX: usize = 64 << 10;
+/// The characters of a key that are escaped in `Location`. As at Amazon, they include the slash.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Handles PostObject, the only operation whose body s3s parses.
 pub(crate) struct FormUploads(pub(crate) Arc<S3State>);
@@ -70,6 +72,7 @@ impl S3 for FormUploads {
         };
         let headers = headers_of(&request.input, raw)
             .map_err(|failure| error(failure.status, &failure.code, &failure.message))?;
+        let location = location_of(&self.0, &request);
         let mut put = request.map_input(|input| {
             input.body.map_or_else(Body::empty, |body| Body::from(DynByteStream::from(body)))
         });
@@ -78,12 +81,30 @@ impl S3 for FormUploads {
             Ok(reply) if reply.status().is_success() => {
                 let etag = reply.headers().get(header::ETAG).and_then(|etag| etag.to_str().ok());
                 let e_tag = etag.map(|etag| ETag::Strong(etag.trim_matches('"').to_owned()));
-                Ok(S3Response::new(PostObjectOutput { e_tag, ..PostObjectOutput::default() }))
+                let output = PostObjectOutput { e_tag, ..PostObjectOutput::default() };
+                // s3s uses the output only for a redirect or a document, and sets no headers.
+                let mut headers = reply.headers().clone();
+                headers.remove(header::CONTENT_LENGTH);
+                headers.remove(header::CONTENT_TYPE);
+                headers.extend(location.map(|it| (header::LOCATION, it)));
+                Ok(S3Response::with_headers(output, headers))
             }
             Ok(reply) => Err(error_of(reply).await),
             Err(failure) => Err(error(failure.status, &failure.code, &failure.message)),
         }
     }
+}
+
+/// Returns the URL of the new object, unless the form asks for a redirect to another.
+fn location_of(state: &S3State, request: &S3Request<PostObjectInput>) -> Option<HeaderValue> {
+    if request.input.success_action_redirect.is_some() {
+        return None;
+    }
+    // A form is posted to its bucket, which either the host or the path names.
+    let base = forward::base_url(state, &request.headers);
+    let bucket = request.uri.path().trim_end_matches('/');
+    let key = utf8_percent_encode(&request.input.key, ESCAPED);
+    HeaderValue::try_from(format!("{base}{bucket}/{key}")).ok()
 }
 
 /// Returns whether the form has an unsupported field that cannot safely be ignored.

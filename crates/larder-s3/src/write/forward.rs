@@ -160,7 +160,7 @@ fn view(
 }
 
 /// Returns the base URL that the client used to reach this front end.
-fn base_url(state: &S3State, headers: &HeaderMap) -> String {
+pub(super) fn base_url(state: &S3State, headers: &HeaderMap) -> String {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let scheme = if state.is_encrypted { "https" } else { "http" };
     format!("{scheme}://{}", host.unwrap_or("localhost"))
