@@ -221,7 +221,7 @@ impl RemoteLocation {
             let web = web();
             return hdfs(web.clone(), web);
         }
-        let native = Arc::new(NativeHdfs::new(&self.authority, &config.s3));
+        let native = Arc::new(NativeHdfs::new(&self.authority, &config.s3, environment));
         match config.s3.endpoint {
             Some(_) => hdfs(web(), native),
             None => hdfs(native.clone(), native),

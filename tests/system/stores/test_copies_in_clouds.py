@@ -2,9 +2,9 @@
 """No copy silently changes who may read a file, its key, or what it costs."""
 
 import pytest
-from support.clouds import AZURE_KEY, Azure, Blob, DataLake, Google, mounted
+from support.clouds import AZURE_KEY, Azure, Blob, DataLake, Google, daemon, mounted
 from support.relay import Relay, error
-from support.stores import mount
+from support.stores import mount, serving
 
 PRIVATE = "user::rw-,user:auditor:r--,group::---,mask::r--,other::---"
 ALGORITHM, KEY = "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"
@@ -78,6 +78,20 @@ def test_a_blob_whose_tags_are_unreadable_is_not_moved(tmp_path):
         azure.blobs["a"] = Blob(b"x")
         assert "index tags" in larder.cli("mv", "/lake/a", "/lake/b", check=False).stderr
         assert list(azure.blobs) == ["a"]
+
+
+@pytest.mark.parametrize("hold", ["temporaryHold", "eventBasedHold"])
+def test_a_google_hold_is_kept_or_the_copy_is_refused(tmp_path, hold):
+    with serving(google := Google()) as url:
+        config = "".join(mount(f"gs://bucket/{it}", it, endpoint=url, writable=True, anonymous=True) for it in ["one", "two"])
+        with daemon(tmp_path, config, {}) as larder:
+            google.store("one/a", b"x", **{hold: True})
+            larder.start()
+            larder.cli("mv", "/one/a", "/one/in/b")
+            larder.cli("mv", "-r", "/one/in", "/two/in")
+            assert {name: it.get(hold) for name, (_, it) in google.objects.items() if it["size"] == "1"} == {"two/in/b": True}
+            refused = larder.cli("mv", "/two/in/b", f"file://{tmp_path}/out/moved", check=False)
+            assert refused.returncode != 0 and "object lock" in refused.stderr and "two/in/b" in google.objects
 
 
 def test_a_standard_object_stays_so_in_a_cold_bucket(tmp_path):

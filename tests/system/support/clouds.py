@@ -249,7 +249,7 @@ class Google:
                 self.throttled[name] -= 1
                 return 429, {}, {"error": {"message": MUTATIONS.format(name), "errors": [{"reason": "rateLimitExceeded"}]}}
             if name not in self.refusals:
-                chosen = {key: it for key, it in json.loads(resource).items() if key in ("metadata", "storageClass", "acl")}
+                chosen = {key: it for key, it in json.loads(resource).items() if key in ("metadata", "storageClass", "acl", "temporaryHold", "eventBasedHold")}
                 return 200, {}, self.store(name, media, kmsKeyName=query.get("kmsKeyName"), **chosen)
             status, reason, text = self.refusals[name]
             return status, {}, {"error": {"message": text, "errors": [{"reason": reason}]}}

@@ -68,12 +68,13 @@ impl Filesystem {
     ) -> Result<Receipt> {
         let from = request.from.clone();
         let to = request.to.clone();
-        let is_local = from.mount == to.mount && self.kind(&to.mount) == StoreKind::Directory;
-        if !is_local || from == to || from.key.as_str().ends_with('/') {
+        let has_owners = matches!(self.kind(&to.mount), StoreKind::Directory | StoreKind::Hdfs);
+        if !has_owners || from.mount != to.mount || from == to || from.key.as_str().ends_with('/') {
             return self.copy(grant, request).await;
         }
         // A file that the copy replaces would otherwise pass on its own owner.
-        let own = self.look_up_attributes(grant, from.clone(), None, Lookups::default()).await?;
+        let lookups = Lookups { acl: true, ..Lookups::default() };
+        let own = self.look_up_attributes(grant, from.clone(), None, lookups).await?;
         let carried = self.carry(&self.route(&request)?, &to, own).await?;
         request.attributes = Some(carried.attributes.clone());
         let receipt = self.copy(grant, request).await?;
@@ -265,7 +266,8 @@ impl Filesystem {
             return Ok(carried.dropped);
         }
         let status = self.bulk_stat(grant, to.clone()).await?;
-        let found = self.look_up_attributes(grant, to.clone(), None, Lookups::default()).await?;
+        let lookups = Lookups { acl: carried.attributes.needs_acl_lookup(), ..Lookups::default() };
+        let found = self.look_up_attributes(grant, to.clone(), None, lookups).await?;
         let mut attributes = *status.attributes.unwrap_or_default();
         attributes.absorb(&found);
         carried.check(&attributes)

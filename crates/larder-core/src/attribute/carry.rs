@@ -19,7 +19,7 @@ pub enum StoreFamily {
     Azure,
     /// A local directory.
     Directory,
-    /// A store in which Larder sets at most the mode and the ACL: HDFS and the read-only stores.
+    /// A store in which Larder sets at most the access rights: HDFS and the read-only stores.
     Plain,
 }
 
@@ -156,7 +156,9 @@ impl Route {
                 is_same_family && (is_near || !self.drops_protection)
             }
             // Grants name the accounts of one store, and could make a private backup public.
-            Attribute::Acl if self.from != Directory => self.distance == Distance::SameBucket,
+            Attribute::Acl | Attribute::Owner if self.from != Directory => {
+                self.distance == Distance::SameBucket
+            }
             Attribute::Acl | Attribute::Owner | Attribute::ExtendedAttributes => {
                 self.to == Directory
             }
@@ -315,7 +317,7 @@ impl Carried {
     /// Returns whether a write may succeed without an attribute that matters. Some stores ignore
     /// the headers that they do not implement, and only root may give a file away.
     pub fn needs_check(&self) -> bool {
-        let is_native = |kind| self.attributes.has(Attribute::Owner) && self.attributes.has(kind);
+        let is_native = |kind| self.is_local() && self.attributes.has(kind);
         self.has_protection()
             || self.has_foreign_owner()
             || [Attribute::Acl, Attribute::ExtendedAttributes].into_iter().any(is_native)
@@ -329,7 +331,7 @@ impl Carried {
         // These are known only after a lookup of their own, or are the store's to choose.
         lost.retain(|kind| match kind {
             Attribute::Tags | Attribute::StorageClass => false,
-            Attribute::Acl => self.attributes.has(Attribute::Owner),
+            Attribute::Acl => self.is_local(),
             _ => true,
         });
         if lost.iter().any(|kind| kind.is_protection()) {
@@ -337,6 +339,10 @@ impl Carried {
             return Err(Route::refusal(&lost).context("the store wrote an unprotected copy"));
         }
         Ok([self.dropped, lost].concat())
+    }
+
+    fn is_local(&self) -> bool {
+        self.attributes.field(field::OWNER).is_some()
     }
 
     fn has_protection(&self) -> bool {
@@ -347,6 +353,7 @@ impl Carried {
     pub fn has_foreign_owner(&self) -> bool {
         let own = format!("{}:", rustix::process::geteuid().as_raw());
         self.attributes.field(field::OWNER).is_some_and(|owner| !owner.starts_with(&own))
+            || self.attributes.field(field::HDFS_OWNER).is_some()
     }
 }
 

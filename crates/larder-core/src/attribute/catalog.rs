@@ -42,6 +42,10 @@ pub mod field {
     pub const GOOGLE_CLASS: &str = "x-goog-storage-class";
     /// The ACL of a Google object, as the JSON API takes it.
     pub const GOOGLE_ACL: &str = "google-acl";
+    /// The prefix of a hold on a Google object. The rest is its name in the JSON API.
+    pub const GOOGLE_HOLD: &str = "google-hold:";
+    /// The owner of a file in HDFS, unless that is the mount's own user.
+    pub const HDFS_OWNER: &str = "hdfs-owner";
     /// The ACL of a file in HDFS, as `hdfs dfs -setfacl --set` takes it.
     pub const HDFS_ACL: &str = "hdfs-acl";
     /// The owner of a local file: `UID:GID`.
@@ -64,13 +68,14 @@ pub mod field {
 
 /// The kind of each name prefix in [`Attributes::passed_on`]. Other names, such as checksums,
 /// describe one stored object and are never written.
-const FIELDS: [(&str, Attribute); 19] = [
+const FIELDS: [(&str, Attribute); 21] = [
     (field::S3_ENCRYPTION, Attribute::Encryption),
     (field::AZURE_SCOPE, Attribute::Encryption),
     (field::GOOGLE_KEY, Attribute::Encryption),
     (field::S3_LOCK, Attribute::Lock),
     (field::AZURE_POLICY, Attribute::Lock),
     (field::AZURE_HOLD, Attribute::Lock),
+    (field::GOOGLE_HOLD, Attribute::Lock),
     (field::S3_GRANT, Attribute::Acl),
     (field::ACL, Attribute::Acl),
     (field::AZURE_ACL, Attribute::Acl),
@@ -81,6 +86,7 @@ const FIELDS: [(&str, Attribute); 19] = [
     (field::AZURE_TIER, Attribute::StorageClass),
     (field::GOOGLE_CLASS, Attribute::StorageClass),
     (field::OWNER, Attribute::Owner),
+    (field::HDFS_OWNER, Attribute::Owner),
     (field::DIRECTORY_MODE, Attribute::Permissions),
     (field::XATTR, Attribute::ExtendedAttributes),
     (field::PRIVILEGES, Attribute::Privileges),
@@ -124,7 +130,7 @@ pub enum Attribute {
     /// The access control list of an object, a file or a directory.
     #[display("ACL")]
     Acl,
-    /// The user and group that own a local file.
+    /// The user and group that own a local file; the owner of a file in HDFS.
     #[display("owner")]
     Owner,
     /// The extended attributes of a local file.
@@ -153,7 +159,7 @@ pub enum Encryption {
 pub struct Lookups {
     /// Whether to fetch the tags.
     pub tags: bool,
-    /// Whether to fetch an object's ACL.
+    /// Whether to fetch an object's ACL. Its holds at Google and its owner in HDFS come with it.
     pub acl: bool,
     /// Whether an upload will replace the object, which is refused if it has annotations.
     pub is_edit: bool,
@@ -222,6 +228,13 @@ impl Attributes {
         fields.filter(move |(name, value)| {
             Attribute::of_field(name) == Some(kind) && !UNSET.contains(value)
         })
+    }
+
+    /// Returns whether one of the fields is known only after a lookup with [`Lookups::acl`].
+    pub fn needs_acl_lookup(&self) -> bool {
+        self.has(Attribute::Acl)
+            || self.field(field::HDFS_OWNER).is_some()
+            || self.fields(Attribute::Lock).any(|(name, _)| name.starts_with(field::GOOGLE_HOLD))
     }
 
     /// Returns the user metadata of one kind.

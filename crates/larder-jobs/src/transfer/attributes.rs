@@ -102,8 +102,9 @@ impl Carrier {
         if tags && !route.with_tags {
             tags = attributes_of(&source.full_status(from).await?).has(Attribute::Tags);
         }
-        let lookups =
-            Lookups { tags, acl: reports_acl || route.keeps(Attribute::Acl), ..Lookups::default() };
+        let keeps_holds = route.from == StoreFamily::Google && route.keeps(Attribute::Lock);
+        let acl = reports_acl || route.keeps(Attribute::Acl) || keeps_holds;
+        let lookups = Lookups { tags, acl, ..Lookups::default() };
         source.look_up_attributes(source.store_key(&from.key)?, Some(&from.status), lookups).await
     }
 
@@ -240,7 +241,8 @@ impl Carrier {
     /// Returns the attributes of `copy`, including the attributes that cost a lookup if the copy
     /// should have them.
     async fn attributes_of_copy(&self, copy: &Entry, carried: &Carried) -> Result<Attributes> {
-        let [tags, acl] = [Attribute::Tags, Attribute::Acl].map(|it| carried.attributes.has(it));
+        let tags = carried.attributes.has(Attribute::Tags);
+        let acl = carried.attributes.needs_acl_lookup();
         let key = self.to.store_key(&copy.key)?;
         let lookups = Lookups { tags, acl, ..Lookups::default() };
         let mut attributes = attributes_of(&copy.status);

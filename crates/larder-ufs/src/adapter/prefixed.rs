@@ -71,14 +71,14 @@ pub(crate) trait Adapter: Send + Sync {
         Ok(None)
     }
 
-    /// Returns the name in [`Attributes::passed_on`] of the ACL, if a stat omits it.
-    fn acl_field(&self) -> Option<&'static str> {
-        None
+    /// Returns whether a stat omits the ACL, or other fields that say who may do what to a file.
+    fn hides_access(&self) -> bool {
+        false
     }
 
-    /// Returns the value of [`Self::acl_field`], unless the file has no ACL of its own.
-    async fn acl(&self, _name: &str) -> Result<Option<String>> {
-        Ok(None)
+    /// Returns those fields of [`Attributes::passed_on`], as far as somebody has chosen them.
+    async fn access_fields(&self, _name: &str) -> Result<Vec<(String, String)>> {
+        Ok(Vec::new())
     }
 
     /// Creates or deletes a snapshot of the mount, and returns whether it succeeded.
@@ -189,12 +189,12 @@ impl PrefixedStore {
         self.adapter.tags(&self.full_name(key, ErrorKind::NotFound)?).await
     }
 
-    pub(crate) fn acl_field(&self) -> Option<&'static str> {
-        self.adapter.acl_field()
+    pub(crate) fn hides_access(&self) -> bool {
+        self.adapter.hides_access()
     }
 
-    pub(crate) async fn acl(&self, key: &Key) -> Result<Option<String>> {
-        self.adapter.acl(&self.full_name(key, ErrorKind::NotFound)?).await
+    pub(crate) async fn access_fields(&self, key: &Key) -> Result<Vec<(String, String)>> {
+        self.adapter.access_fields(&self.full_name(key, ErrorKind::NotFound)?).await
     }
 
     /// Returns the full name for `key`, or an error of `kind` if the key is not valid in this

@@ -11,6 +11,8 @@ use crate::adapter::rest;
 
 /// The storage classes that an edit, or a copy to another bucket, preserves.
 pub(super) const COLD_CLASSES: [&str; 3] = ["NEARLINE", "COLDLINE", "ARCHIVE"];
+/// The names of an object's holds in the JSON API.
+pub(super) const HOLDS: [&str; 2] = ["temporaryHold", "eventBasedHold"];
 
 /// Returns the store-specific fields in the response to a HEAD or GET.
 pub(super) fn fields(response: &HeaderMap) -> Vec<(String, String)> {
@@ -40,6 +42,11 @@ pub(super) fn resource(name: &str, attributes: &Attributes) -> Value {
     let acl = attributes.field(field::GOOGLE_ACL);
     if let Some(acl) = acl.and_then(|it| serde_json::from_str::<Value>(it).ok()) {
         resource["acl"] = acl;
+    }
+    for hold in HOLDS {
+        if attributes.field(&format!("{}{hold}", field::GOOGLE_HOLD)).is_some() {
+            resource[hold] = true.into();
+        }
     }
     resource
 }

@@ -3,7 +3,8 @@
 //!
 //! `store` sends the requests with what `credentials` finds, and `error` decides which errors are
 //! retryable. `write` creates objects. `composite` uploads a large file as `temporary` objects, in
-//! the buckets that `probe` finds suitable. `folders` renames directories. `acl` reads ACLs.
+//! the buckets that `probe` finds suitable. `folders` renames directories. `acl` reads ACLs and
+//! holds.
 
 mod acl;
 mod attributes;

@@ -238,10 +238,11 @@ impl Google {
         }
         if let Some(Value::Object(fields)) = &mut wanted {
             fields.insert("storageClass".to_owned(), class.into());
-            let acl = self.acl_entries(from).await?;
-            if !acl.is_empty() {
-                fields.entry("acl").or_insert(serde_json::json!(acl));
+            let access = self.access(from).await?;
+            if !access.acl.is_empty() {
+                fields.entry("acl").or_insert(serde_json::json!(access.acl));
             }
+            fields.extend(access.holds().map(|hold| (hold.to_owned(), Value::Bool(true))));
         }
         Ok((wanted, generation.map(str::to_owned)))
     }
@@ -423,12 +424,12 @@ impl Adapter for Google {
             .map(drop)
     }
 
-    fn acl_field(&self) -> Option<&'static str> {
-        Some(field::GOOGLE_ACL)
+    fn hides_access(&self) -> bool {
+        true
     }
 
-    async fn acl(&self, name: &str) -> Result<Option<String>> {
-        self.chosen_acl(name).await
+    async fn access_fields(&self, name: &str) -> Result<Vec<(String, String)>> {
+        Ok(self.access(name).await?.fields())
     }
 
     async fn renames_directories(&self) -> Result<bool> {

@@ -25,6 +25,9 @@ pub(crate) struct HdfsInode {
     pub(super) modified: i64,
     pub(super) permissions: u16,
     pub(super) has_acl: bool,
+    /// The owner, or empty if the server does not report one. So is the group.
+    pub(super) owner: String,
+    pub(super) group: String,
 }
 
 #[async_trait]
@@ -60,6 +63,12 @@ pub(crate) trait HdfsClient: Send + Sync {
 
     /// Replaces a file's ACL and mode with the comma-separated entries in `acl`.
     async fn set_acl(&self, path: &str, acl: &str) -> Result<()>;
+
+    /// Changes a file's owner, which only a superuser may, or its group.
+    async fn set_owner(&self, path: &str, owner: Option<&str>, group: Option<&str>) -> Result<()>;
+
+    /// Returns the user whom the NameNode takes this client for, if that is known.
+    async fn user(&self) -> Result<Option<String>>;
 
     /// Creates or deletes a snapshot, and returns whether it succeeded.
     async fn snapshot(&self, _path: &str, _name: &str, _should_exist: bool) -> bool {

@@ -21,7 +21,7 @@ use super::{
     files::{ACTIONS, HdfsClient, HdfsInode, exception_to_error},
     umask::CreateMode,
 };
-use crate::{ByteStream, http::UploadSource, settings::S3Config};
+use crate::{ByteStream, environment::Environment, http::UploadSource, settings::S3Config};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of files whose block lists are cached.
@@ -38,13 +38,17 @@ const NO_ACLS: [&str; 3] =
 pub(crate) struct NativeHdfs {
     url: String,
     config: S3Config,
+    /// The short name of the configured user. The library does not reveal whom it logs in as.
+    user: Option<String>,
     client: OnceCell<Client>,
     readers: Arc<Cache<(String, Version), Arc<FileReader>>>,
 }
 
 impl NativeHdfs {
-    pub(crate) fn new(authority: &str, config: &S3Config) -> Self {
+    pub(crate) fn new(authority: &str, config: &S3Config, environment: &Environment) -> Self {
+        let user = config.profile.as_deref().or(environment.first(&["HADOOP_USER_NAME", "USER"]));
         Self {
+            user: user.and_then(|it| it.split(['/', '@']).next()).map(str::to_owned),
             url: format!("hdfs://{authority}"),
             config: config.clone(),
             client: OnceCell::new(),
@@ -177,6 +181,8 @@ fn inode(response: &FileStatus, requested_path: &str) -> HdfsInode {
         modified: response.modification_time.cast_signed(),
         permissions: response.permission,
         has_acl: response.permission & ACL_BIT != 0,
+        owner: response.owner.clone(),
+        group: response.group.clone(),
     }
 }
 
@@ -278,6 +284,15 @@ impl HdfsClient for NativeHdfs {
         let entries = acl.split(',').map(parse_acl_entry).collect::<Result<Vec<_>>>()?;
         let client = self.client_for_change().await?;
         with_timeout(path, client.set_acl(&format!("/{path}"), entries)).await
+    }
+
+    async fn set_owner(&self, path: &str, owner: Option<&str>, group: Option<&str>) -> Result<()> {
+        let client = self.client_for_change().await?;
+        with_timeout(path, client.set_owner(&format!("/{path}"), owner, group)).await
+    }
+
+    async fn user(&self) -> Result<Option<String>> {
+        Ok(self.user.clone())
     }
 
     async fn delete(&self, path: &str) -> Result<()> {

@@ -24,6 +24,8 @@ use crate::{
 
 /// The name prefix of a temporary file that is still being written.
 const TEMPORARY_PREFIX: &str = ".larder-writing-";
+/// The field in which a copy passes the group of its source to its write.
+const GROUP: &str = "hdfs-group";
 
 pub(crate) struct Hdfs {
     /// The client for listings and metadata.
@@ -42,6 +44,10 @@ pub(crate) struct Hdfs {
 struct FileAccess {
     mode: CreateMode,
     acl: Option<String>,
+    owner: Option<String>,
+    group: Option<String>,
+    /// Whether the file continues another, as in an edit or a rename, and so must have its owner.
+    needs_owner: bool,
 }
 
 /// Returns the HDFS path for `name`, or `None` if HDFS cannot represent it.
@@ -105,6 +111,41 @@ impl Hdfs {
         Ok(Some(format!("user::{user},{entries},mask::{mask},other::{other}")))
     }
 
+    /// Gives the new file at `draft` its owner and group, as far as the mount's user may.
+    ///
+    /// Fails if that would lose a needed owner, or give the group's rights to another group.
+    async fn set_owners(
+        &self,
+        draft: &str,
+        written: &HdfsInode,
+        access: &FileAccess,
+    ) -> Result<()> {
+        let group = access.group.as_deref().filter(|it| *it != written.group);
+        let owner = access.owner.as_deref().filter(|it| *it != written.owner);
+        let needs_group = access.acl.is_some()
+            || written.has_acl
+            || (written.permissions >> 3) & 0o7 != written.permissions & 0o7;
+        let changes = [
+            (None, group, needs_group, "group; add the mount's user to that group"),
+            (owner, None, access.needs_owner, "owner; mount as that user, or write a new file"),
+        ];
+        for (owner, group, is_needed, what) in changes {
+            if owner.or(group).is_none() {
+                continue;
+            }
+            match self.data_client.set_owner(draft, owner, group).await {
+                Err(error) if error.kind() == ErrorKind::Denied && !is_needed => {}
+                // After `Denied`, the caller of a copy would stream the file instead.
+                Err(error) if error.kind() == ErrorKind::Denied => {
+                    let message = format!("HDFS does not let Larder keep the file's {what}");
+                    return Err(Error::internal(message).permanent());
+                }
+                changed => changed?,
+            }
+        }
+        Ok(())
+    }
+
     async fn write_as(
         &self,
         draft: &str,
@@ -123,6 +164,7 @@ impl Hdfs {
             self.data_client.set_acl(draft, acl).await?;
         }
         let written = self.metadata_client.status(draft).await?;
+        self.set_owners(draft, &written, &access).await?;
         if let WritePrecondition::IfVersion(version) = file.precondition
             && optional(self.inode(name).await)?.is_none_or(|it| it.status().version != *version)
         {
@@ -221,6 +263,11 @@ impl Adapter for Hdfs {
             (None, Some(existing)) => self.acl_of(path, existing).await?,
             (given, _) => given.map(str::to_owned),
         };
+        let given = |name| file.attributes.field(name).map(str::to_owned);
+        let owner = given(field::HDFS_OWNER).or(existing.as_ref().map(|it| it.owner.clone()));
+        let group = given(GROUP).or(existing.as_ref().map(|it| it.group.clone()));
+        let needs_owner = given(field::RENAMED).is_some()
+            || matches!(file.precondition, WritePrecondition::IfVersion(_));
         let mode = match existing {
             Some(existing) => CreateMode::exactly(existing.permissions),
             None => {
@@ -231,7 +278,8 @@ impl Adapter for Hdfs {
         };
         let parent = &path[..path.rfind('/').map_or(0, |at| at + 1)];
         let draft = format!("{parent}{TEMPORARY_PREFIX}{:x}", Random::new().next());
-        let written = self.write_as(&draft, name, file, FileAccess { mode, acl }).await;
+        let access = FileAccess { mode, acl, owner, group, needs_owner };
+        let written = self.write_as(&draft, name, file, access).await;
         if written.is_err()
             && let Err(error) = fence::exempt(self.data_client.delete(&draft)).await
         {
@@ -252,7 +300,7 @@ impl Adapter for Hdfs {
         &self,
         from: &str,
         to: &str,
-        _: Option<&Attributes>,
+        given: Option<&Attributes>,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
         let source = self.inode(from).await?;
@@ -264,20 +312,28 @@ impl Adapter for Hdfs {
         } else {
             let acl = self.acl_of(from, &source).await?;
             attributes.passed_on.extend(acl.map(|acl| (field::HDFS_ACL.to_owned(), acl)));
+            let owners = [(field::HDFS_OWNER, source.owner), (GROUP, source.group)];
+            attributes.passed_on.extend(owners.map(|(name, it)| (name.to_owned(), it)));
+            if given.is_some_and(|it| it.field(field::RENAMED).is_some()) {
+                attributes.set_flag(field::RENAMED);
+            }
             copy_through(self, from, to, Some(&attributes), precondition).await
         }
     }
 
-    fn acl_field(&self) -> Option<&'static str> {
-        Some(field::HDFS_ACL)
+    fn hides_access(&self) -> bool {
+        true
     }
 
-    async fn acl(&self, name: &str) -> Result<Option<String>> {
-        let Some(path) = path_of(name) else { return Ok(None) };
-        match optional(self.metadata_client.status(path).await)? {
-            Some(inode) => self.acl_of(path, &inode).await,
-            None => Ok(None),
-        }
+    async fn access_fields(&self, name: &str) -> Result<Vec<(String, String)>> {
+        let Some(path) = path_of(name) else { return Ok(Vec::new()) };
+        let inode = optional(self.metadata_client.status(path).await)?;
+        let Some(inode) = inode.filter(|it| !it.is_directory) else { return Ok(Vec::new()) };
+        let acl = self.acl_of(path, &inode).await?.map(|acl| (field::HDFS_ACL.to_owned(), acl));
+        let is_foreign = !inode.owner.is_empty()
+            && self.metadata_client.user().await?.is_none_or(|user| user != inode.owner);
+        let owner = is_foreign.then(|| (field::HDFS_OWNER.to_owned(), inode.owner));
+        Ok(acl.into_iter().chain(owner).collect())
     }
 
     async fn snapshot(&self, name: &str, should_exist: bool) -> bool {

@@ -12,6 +12,7 @@ use http::{Method, StatusCode};
 use larder_async_trait::async_trait;
 use larder_core::{ByteRange, Error, ErrorKind, Result, Version};
 use serde_json::Value;
+use tokio::sync::OnceCell;
 
 use super::{
     files::{HdfsClient, HdfsInode, exception_to_error},
@@ -37,6 +38,7 @@ pub(crate) struct WebHdfs {
     active: AtomicUsize,
     session: HdfsSession,
     checksums_unsupported: AtomicBool,
+    user: OnceCell<Option<String>>,
 }
 
 impl WebHdfs {
@@ -58,6 +60,7 @@ impl WebHdfs {
             nodes,
             active: AtomicUsize::new(0),
             checksums_unsupported: AtomicBool::new(false),
+            user: OnceCell::new(),
         }
     }
 
@@ -197,6 +200,8 @@ fn inode(response: &Value) -> Result<HdfsInode> {
             modified: response["modificationTime"].as_i64()?,
             permissions: u16::from_str_radix(response["permission"].as_str()?, 8).ok()?,
             has_acl: response["aclBit"] == true,
+            owner: response["owner"].as_str().unwrap_or_default().to_owned(),
+            group: response["group"].as_str().unwrap_or_default().to_owned(),
         })
     };
     read().ok_or_else(|| rest::invalid_response("no status"))
@@ -290,6 +295,23 @@ impl HdfsClient for WebHdfs {
     async fn set_acl(&self, path: &str, acl: &str) -> Result<()> {
         let operation = format!("SETACL&aclspec={}", rest::encode_component(acl));
         self.request(Method::PUT, path, &operation).await.map(drop)
+    }
+
+    async fn set_owner(&self, path: &str, owner: Option<&str>, group: Option<&str>) -> Result<()> {
+        let operation = format!("SETOWNER{}", query(&[("owner", owner), ("group", group)]));
+        self.request(Method::PUT, path, &operation).await.map(drop)
+    }
+
+    /// Takes the name from the user's home directory, which need not exist.
+    async fn user(&self) -> Result<Option<String>> {
+        let ask = async || match self.json("", "GETHOMEDIRECTORY").await {
+            Ok(home) => {
+                Ok(home["Path"].as_str().and_then(|it| it.rsplit('/').next()).map(str::to_owned))
+            }
+            Err(error) if error.is_transient() => Err(error),
+            Err(_) => Ok(None),
+        };
+        self.user.get_or_try_init(ask).await.cloned()
     }
 
     async fn snapshot(&self, path: &str, name: &str, should_exist: bool) -> bool {

@@ -35,10 +35,10 @@ impl MountedStore {
                 found.tags =
                     share.with_retries(priority, Access::Read(key.name()), look_up).await?;
             }
-            if let Some(field) = remote.acl_field().filter(|_| lookups.acl) {
-                let look_up = || meter.count("stat", remote.acl(key));
-                let acl = share.with_retries(priority, Access::Read(key.name()), look_up).await?;
-                found.passed_on.extend(acl.map(|acl| (field.to_owned(), acl)));
+            if lookups.acl && remote.hides_access() {
+                let look_up = || meter.count("stat", remote.access_fields(key));
+                found.passed_on =
+                    share.with_retries(priority, Access::Read(key.name()), look_up).await?;
             }
             Ok(found)
         } else {

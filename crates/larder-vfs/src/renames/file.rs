@@ -229,7 +229,8 @@ impl Renames {
     ) -> CopyRequest {
         let request = CopyRequest::new(from.file.clone(), to.file.clone());
         let request = CopyRequest { source: Some(status.clone()), ..request };
-        if self.namespace.filesystem.kind(&from.file.mount) == StoreKind::Directory {
+        let kind = self.namespace.filesystem.kind(&from.file.mount);
+        if matches!(kind, StoreKind::Directory | StoreKind::Hdfs) {
             let mut stored = *status.attributes.clone().unwrap_or_default();
             stored.set_flag(field::RENAMED);
             return CopyRequest { attributes: Some(stored), ..request };
