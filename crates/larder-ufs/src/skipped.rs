@@ -47,6 +47,8 @@ pub enum SkipReason {
     NoVersion,
     /// The store returns no length for the object.
     NoLength,
+    /// The file has more bytes than Larder can address.
+    TooLarge,
     /// The store listed the name although it does not match the requested prefix.
     PrefixMismatch,
 }
@@ -66,6 +68,7 @@ impl SkipReason {
             Self::NotReadable => "are not readable by Larder",
             Self::NoVersion => "have no ETag to identify their version",
             Self::NoLength => "have no length",
+            Self::TooLarge => "are files of 128 TiB or more",
             Self::PrefixMismatch => "were listed by the store under the wrong prefix",
         }
     }

@@ -136,3 +136,11 @@ def test_a_kms_key_goes_only_where_it_belongs(minio, larder_on, region, default,
     else:
         assert outcome in done.stdout + done.stderr and not named
     assert minio.uploads(backup) == []
+
+
+def test_a_copy_of_a_directory_fails_for_a_file_that_is_too_large(tmp_path):
+    with mounted(tmp_path, google := Google(), "gs://bucket", {}, anonymous=True) as larder:
+        google.store("in/small", b"x")
+        google.store("in/huge", b"")["size"] = str(300 << 40)
+        done = larder.cli("cp", "-r", "/lake/in", "/lake/out", check=False)
+        assert done.returncode != 0 and "128 TiB" in done.stdout + done.stderr

@@ -16,6 +16,7 @@ use larder_core::{
 use larder_protocol::wire::message::{ListPage, ListReply, ListRequest, ListStart};
 use larder_ufs::{
     priority::{Priority, Urgency},
+    skipped::SkipReason,
     under_storage as ufs,
 };
 
@@ -455,14 +456,14 @@ impl Lister {
         let storage = mount.storage.with_priority(priority);
         let listed = larder_ufs::list_visible(&*storage, store_request).await;
         let mut page = mount.record_result(listed.map_err(ufs::missing_as_outage))?;
-        // One unsupported file must not fail the whole listing.
+        // One unsupported file must not fail the whole listing. Jobs fail for skipped names.
         page.entries.retain(|entry| {
             let path = Path::new(mount.record.name.clone(), entry.key.clone());
-            let supported = check_length(&path, &entry.status);
-            if let Err(error) = &supported {
-                tracing::warn!(%error, "omitting unsupported file from listing");
+            let is_supported = check_length(&path, &entry.status).is_ok();
+            if !is_supported {
+                mount.storage.skipped().record(SkipReason::TooLarge, entry.key.as_str());
             }
-            supported.is_ok()
+            is_supported
         });
         Ok(self.listings.listing(request, Arc::new(page), sent))
     }
