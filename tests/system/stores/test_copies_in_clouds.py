@@ -80,6 +80,13 @@ def test_a_blob_whose_tags_are_unreadable_is_not_moved(tmp_path):
         assert list(azure.blobs) == ["a"]
 
 
+def test_the_move_of_an_empty_file_loses_no_attribute(tmp_path):
+    with mounted(tmp_path, google := Google(), "gs://bucket", {}, anonymous=True) as larder:
+        google.store("a", b"", acl=[{"entity": "user-auditor@example.com", "role": "READER"}])
+        refused = larder.cli("mv", "/lake/a", f"file://{tmp_path}/out/moved", check=False)
+        assert refused.returncode != 0 and "ACL" in refused.stderr and "a" in google.objects
+
+
 @pytest.mark.parametrize("hold", ["temporaryHold", "eventBasedHold"])
 def test_a_google_hold_is_kept_or_the_copy_is_refused(tmp_path, hold):
     with serving(google := Google()) as url:

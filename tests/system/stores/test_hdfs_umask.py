@@ -118,6 +118,74 @@ def test_an_acl_is_kept_in_its_mount_and_reported_elsewhere(make_larder, tmp_pat
         assert "ACL" in larder.cli("cp", "/lake/pay", f"file://{tmp_path}/out/pay").stderr
 
 
+def with_owners(files, is_superuser):
+    """A NameNode with `files`, as `name: (owner, group, mode)`. The client is `larder`, of the group `staff`."""
+    modes = {"/lake": "777"} | {f"/lake/{name}": it[2] for name, it in files.items()}
+    owners = {f"/lake/{name}": it[:2] for name, it in files.items()}
+    plain = namenode(modes)
+
+    def answer(request):
+        url = urllib.parse.urlsplit(request.path)
+        path, query = url.path.removeprefix("/webhdfs/v1"), dict(urllib.parse.parse_qsl(url.query))
+        owner, group = owners.get(path, ("larder", "all"))
+        match query["op"]:
+            case "GETHOMEDIRECTORY":
+                return 200, {}, {"Path": "/user/larder"}
+            case "SETOWNER" if not is_superuser and ("owner" in query or query["group"] != "staff"):
+                return 403, {}, {"RemoteException": {"exception": "AccessControlException", "message": "User larder is not a super user"}}
+            case "SETOWNER":
+                owners[path] = query.get("owner", owner), query.get("group", group)
+                return 200, {}, b""
+            case "RENAME":
+                owners[query["destination"]] = owners.pop(path, (owner, group))
+            case "DELETE":
+                del modes[path]
+                owners.pop(path, None)
+                return 200, {}, {"boolean": True}
+            case "LISTSTATUS_BATCH":
+                listed = [{"pathSuffix": it.rpartition("/")[2], "type": "FILE", "length": 0, "modificationTime": 1, "permission": modes[it]} for it in sorted(owners) if path == "/lake"]
+                return 200, {}, {"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": listed}}, "remainingEntries": 0}}
+        status, headers, body = plain(request)
+        if "FileStatus" in list(body):
+            body["FileStatus"] |= {"owner": owner, "group": group}
+        return status, headers, body
+
+    return answer, owners
+
+
+def test_a_superuser_keeps_owners(make_larder, tmp_path):
+    answer, owners = with_owners({"a": ("ana", "hr", "660")}, is_superuser=True)
+    with serving(answer) as url:
+        (larder := make_larder({"lake": f"webhdfs://{url[7:]}/lake"}, writable=["lake"], fuse=tmp_path / "mnt")).start()
+        larder.s3.put_object(Bucket="lake", Key="a")
+        larder.cli("mv", "/lake/a", "/lake/b")
+        (larder.fuse / "lake/b").rename(larder.fuse / "lake/c")
+        assert owners == {"/lake/c": ("ana", "hr")}
+
+
+def test_another_user_moves_only_what_keeps_its_owners(make_larder, tmp_path):
+    files = {"foreign": ("ana", "staff", "664"), "own": ("larder", "hr", "644"), "private": ("larder", "hr", "640"), "shared": ("larder", "staff", "640")}
+    answer, owners = with_owners(files, is_superuser=False)
+    with serving(answer) as url:
+        (larder := make_larder({"lake": f"webhdfs://{url[7:]}/lake"}, writable=["lake"], fuse=tmp_path / "mnt")).start()
+        lake = larder.fuse / "lake"
+        refused = larder.cli("mv", "/lake/private", "/lake/copy", check=False)
+        assert refused.returncode != 0 and "group" in refused.stderr
+        # A file that is open for writing is renamed by a copy.
+        with open(lake / "foreign", "r+"), pytest.raises(OSError):
+            (lake / "foreign").rename(lake / "renamed")
+        for to in "/lake/copy", f"file://{tmp_path}/out/moved":
+            refused = larder.cli("mv", "/lake/foreign", to, check=False)
+            assert refused.returncode != 0 and "owner" in refused.stderr
+        larder.cli("cp", "/lake/foreign", "/lake/copy")
+        larder.cli("mv", "/lake/shared", "/lake/kept")
+        larder.cli("mv", "/lake/own", "/lake/moved")
+        larder.cli("mv", "/lake/moved", f"file://{tmp_path}/out/own")
+        with pytest.raises(OSError), open(lake / "foreign", "a") as file:
+            file.write("x")
+        assert owners == {"/lake/foreign": ("ana", "staff"), "/lake/private": ("larder", "hr"), "/lake/copy": ("larder", "staff"), "/lake/kept": ("larder", "staff")}
+
+
 @FULL
 def test_both_protocols_keep_an_acl(make_larder, tmp_path):
     with hdfs(tmp_path) as (environment, web, order):

@@ -95,7 +95,7 @@ impl Carrier {
     async fn look_up_with(&self, from: &Entry, reports_acl: bool) -> Result<Attributes> {
         let source = &self.task.from;
         let route = &self.route;
-        if source.is_directory() && (from.is_marker() || from.status.is_link()) {
+        if source.is_directory() && (self.is_marker(from) || from.status.is_link()) {
             return Ok(Attributes::default());
         }
         let mut tags = route.keeps(Attribute::Tags);
@@ -156,7 +156,7 @@ impl Carrier {
     /// Compares a file with its copy. Both must have their full metadata.
     pub(crate) async fn compare(&self, from: &Entry, copy: &Entry) -> Result<Comparison> {
         let has_link = from.status.is_link() || copy.status.is_link();
-        if from.is_marker()
+        if self.is_marker(from)
             || (has_link && [&self.task.from, &self.to].iter().any(|it| it.is_directory()))
         {
             return Ok(Comparison::default());
@@ -248,6 +248,12 @@ impl Carrier {
         let mut attributes = attributes_of(&copy.status);
         attributes.absorb(&self.to.look_up_attributes(key, None, lookups).await?);
         Ok(attributes)
+    }
+
+    /// Returns whether `from` is a directory marker. The entry alone can't tell, because the key is
+    /// also empty for a file that is the task's whole source.
+    pub(crate) fn is_marker(&self, from: &Entry) -> bool {
+        from.is_marker() && self.task.from.name(&from.key).ends_with('/')
     }
 
     fn moves(&self) -> bool {

@@ -86,7 +86,7 @@ impl Copier {
     ///
     /// Fails if there are any without `--drop-protection`, or if the source has gained one since.
     async fn lost_attributes(&self, from: &Entry, copy: Option<&Entry>) -> Result<Vec<Attribute>> {
-        if from.is_marker() {
+        if self.carrier.is_marker(from) {
             let lost = self.carrier.lost_by_marker(from).await?;
             return self.carrier.route.check_losses(&lost).map(|()| lost);
         }
