@@ -1,15 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Adds to a manifest entry the attributes that a stat omits: tags, ACL, owner and extended
-//! attributes. A local directory that has files has no entry, so they record its attributes.
+//! attributes. A local directory that has files has no entry, so they record its attributes. Nor
+//! has a symbolic link, so the files that it leads to record it.
 
 use larder_core::{
     Attribute, Attributes, ErrorKind, Key, Result,
     attribute::{Lookups, field},
+    link::EntryOperation,
+    optional,
 };
 use larder_ufs::mount::MountedStore;
 use quick_cache::sync::Cache;
 
-use crate::manifest::ManifestEntry;
+use crate::{link::RecordedLink, manifest::ManifestEntry};
 
 /// Maximum number of directories whose attributes are remembered.
 const DIRECTORIES_MAX: usize = 1_024;
@@ -21,11 +24,13 @@ pub(crate) struct AttributeRecorder<'a> {
     /// An object's ACL costs a request even if it is private, so only `--keep` records it.
     records_acl: bool,
     directories: Cache<String, Attributes>,
+    parent_links: Cache<String, Option<RecordedLink>>,
 }
 
 impl<'a> AttributeRecorder<'a> {
     pub(crate) fn new(store: &'a MountedStore, root: &'a str, records_acl: bool) -> Self {
-        Self { store, root, records_acl, directories: Cache::new(DIRECTORIES_MAX) }
+        let directories = Cache::new(DIRECTORIES_MAX);
+        Self { store, root, records_acl, directories, parent_links: Cache::new(DIRECTORIES_MAX) }
     }
 
     pub(crate) async fn complete(&self, entry: &mut ManifestEntry) -> Result<()> {
@@ -45,8 +50,29 @@ impl<'a> AttributeRecorder<'a> {
                 .passed_on
                 .extend(parent.passed_on.into_iter().map(|(field, value)| (name(field), value)));
         }
+        if self.store.is_directory()
+            && let Some(link) = self.first_link(key).await?
+        {
+            link.apply_to(&mut attributes);
+        }
         entry.status.attributes = Some(attributes);
         Ok(())
+    }
+
+    async fn first_link(&self, key: &str) -> Result<Option<RecordedLink>> {
+        for parent in key.match_indices('/').map(|(slash, _)| &key[..slash]) {
+            let link = self.parent_links.get_or_insert_async(parent, self.link(parent)).await?;
+            if link.is_some() {
+                return Ok(link);
+            }
+        }
+        if key.is_empty() || key.ends_with('/') { Ok(None) } else { self.link(key).await }
+    }
+
+    async fn link(&self, key: &str) -> Result<Option<RecordedLink>> {
+        let stored = Key::from_stored(&format!("{}{key}", self.root))?;
+        let found = optional(self.store.namespace_call(stored, EntryOperation::ReadLink).await)?;
+        Ok(found.unwrap_or_default().first().map(|link| RecordedLink::new(key, link)))
     }
 
     async fn look_up(&self, key: &str, lookups: Lookups) -> Result<Attributes> {

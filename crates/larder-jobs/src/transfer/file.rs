@@ -42,6 +42,9 @@ impl Copier {
     /// round.
     pub(crate) async fn transfer(&self, transfer: Transfer<'_>) -> Result<TransferOutcome> {
         let Transfer { from, to, item, .. } = transfer;
+        if let Some(counters) = Box::pin(self.restore_link(transfer)).await? {
+            return Ok((counters, None));
+        }
         let is_protected = snapshot_folder(&format!("{}{}", to.uri(), from.key)).is_some();
         let existing = match &item.to {
             // Mounts do not list the files of snapshots.

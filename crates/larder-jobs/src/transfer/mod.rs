@@ -16,3 +16,4 @@ mod moves;
 mod multipart;
 mod multipart_etag;
 pub(crate) mod restore;
+mod restore_links;

@@ -2,8 +2,8 @@
 //! Behaviour specific to restoring a snapshot.
 //!
 //! A restore gives each file exactly the snapshot's metadata, even if its content already matches.
-//! A snapshot stores the content of a link's target, not the link. If the link now points
-//! elsewhere, writing or removing through it would affect other files.
+//! It writes and removes nothing through a link, because that would affect other files. The links
+//! themselves come back in [`super::restore_links`].
 
 use larder_core::{
     Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Result, SnapshotName, StoreKind,
@@ -27,12 +27,12 @@ pub(crate) fn is_snapshot_of(from: &Location, to: &Location) -> bool {
 
 impl Copier {
     /// Returns the kind of `to`'s store if the job restores a snapshot of `to`.
-    fn restored_store(&self, to: &Location) -> Option<StoreKind> {
+    pub(super) fn restored_store(&self, to: &Location) -> Option<StoreKind> {
         is_snapshot_of(&self.task.from, to).then(|| to.kind())
     }
 
     /// Whether the job is a restore that compares metadata: `snapshot restore`, or `--checksum`.
-    fn restores_metadata(&self, to: &Location) -> bool {
+    pub(super) fn restores_metadata(&self, to: &Location) -> bool {
         self.task.options.same_by == Some(SkipCriterion::Checksum)
             && matches!(self.restored_store(to), Some(StoreKind::Objects | StoreKind::Directory))
     }
@@ -109,6 +109,11 @@ impl Copier {
         let Some(key) = key.filter(|key| *key != from.key && self.task.file_list.is_none()) else {
             return Ok(false);
         };
+        self.restores_same_file(from, key).await
+    }
+
+    /// Returns whether the job also restores `key`, and the snapshot has the file `from` there.
+    pub(super) async fn restores_same_file(&self, from: &Entry, key: &str) -> Result<bool> {
         let target = self.task.from.stat(key).await?;
         Ok(target
             .is_some_and(|it| it.status.version == from.status.version && self.task.includes(&it)))
@@ -117,30 +122,34 @@ impl Copier {
     /// Refuses to modify anything behind a link when restoring `to`. `key` is the path to check: a
     /// file being written, or the parent of one being removed.
     pub(crate) async fn refuse_restore_through_link(&self, to: &Location, key: &str) -> Result<()> {
-        let Location::Mount { filesystem, caller, directory, .. } = to else { return Ok(()) };
-        if self.restored_store(to) != Some(StoreKind::Directory) {
-            return Ok(());
+        match self.restored_store(to) {
+            Some(StoreKind::Directory) => refuse_links_in(to, key).await,
+            _ => Ok(()),
         }
-        let whole = format!("{}/", to.path(key)?.key.as_str().trim_end_matches('/'));
-        for (end, _) in whole.match_indices('/').filter(|(end, _)| *end > 0) {
-            let name = Path::new(directory.mount.clone(), Key::new(&whole[..end])?);
-            match filesystem.writer().by_name(caller, name.clone(), EntryOperation::ReadLink).await
-            {
-                Ok(links) if links.is_empty() => {}
-                Ok(_) => {
-                    return Err(Error::denied(format!(
-                        "refusing to restore through the symbolic link {name}; point it at its \
-                         original target or remove it, then repeat the restore"
-                    )));
-                }
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
-                {
-                    break;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
+}
+
+/// Fails if any part of the path of `key` is a symbolic link.
+pub(super) async fn refuse_links_in(to: &Location, key: &str) -> Result<()> {
+    let Location::Mount { filesystem, caller, directory, .. } = to else { return Ok(()) };
+    let whole = format!("{}/", to.path(key)?.key.as_str().trim_end_matches('/'));
+    for (end, _) in whole.match_indices('/').filter(|(end, _)| *end > 0) {
+        let name = Path::new(directory.mount.clone(), Key::new(&whole[..end])?);
+        match filesystem.writer().by_name(caller, name.clone(), EntryOperation::ReadLink).await {
+            Ok(links) if links.is_empty() => {}
+            Ok(_) => {
+                return Err(Error::denied(format!(
+                    "refusing to restore through the symbolic link {name}; remove it, \
+                     then repeat the restore"
+                )));
+            }
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                break;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
