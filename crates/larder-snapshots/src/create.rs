@@ -52,6 +52,8 @@ pub struct NewSnapshot {
     pub created: UnixMillis,
     /// See [`SnapshotInfo::at`].
     pub at: Option<UnixMillis>,
+    /// Whether the versions of `at` may have expired, and no multipart upload took more than a day.
+    pub trusts_history: bool,
 }
 
 /// What keeps the content of a snapshot's file after the file has changed.
@@ -105,6 +107,7 @@ pub(crate) struct SnapshotBuilder<'a> {
     pub(crate) kind: StoreKind,
     pub(crate) protection: Protection,
     pub(crate) retention: VersionRetention,
+    pub(crate) trusts_history: bool,
     /// Returns a file's cached metadata, if any.
     pub(crate) cached_status: &'a (dyn Fn(&Key) -> Option<FileStatus> + Sync),
     pub(crate) observer: &'a dyn CreationObserver,
@@ -223,6 +226,9 @@ impl SnapshotBuilder<'_> {
         if index.info.at.is_some() {
             let store = &self.snapshot_store.mounted;
             index.info.history = Some(History::fetch(store, &index.info.path).await);
+            if let Some(gap) = index.info.history_gap().filter(|_| !self.trusts_history) {
+                return Err(Error::invalid(format!("{gap}; to accept that, add --trust-history")));
+            }
         }
         let changed = self.write_blocks(index, file).await?;
         if index.info.files == 0 {
@@ -410,7 +416,7 @@ impl SnapshotBuilder<'_> {
     async fn report_if_too_new(&self, info: &mut SnapshotInfo, file: &ManifestEntry) {
         if let Some((history, at)) = info.history.as_mut().zip(info.at)
             && !self.snapshot_store.mounted.dates_uploads_by_completion()
-            && let Some(finding) = history.record_if_recent_upload(file, at)
+            && let Some(finding) = history.record_if_recent_upload(file, at, self.trusts_history)
         {
             self.observer.on_finding(finding).await;
         }

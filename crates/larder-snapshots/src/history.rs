@@ -8,6 +8,7 @@
 //! Amazon dates a multipart upload by its start, and does not report when it was completed. Such a
 //! version may therefore have appeared after the snapshot's time. The order of versions does not
 //! tell either, because it follows the start too. So each candidate is a finding of the creation.
+//! Amazon does not limit the duration of an upload, so only the user can rule out the older ones.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::{
     request::{Finding, SnapshotInfo},
 };
 
-/// A multipart upload is assumed to have been completed within this time.
+/// With `--trust-history`, a multipart upload is assumed to have been completed within this time.
 const UPLOAD_DURATION_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// Maximum number of multipart uploads named in a manifest.
 const NAMED_MAX: usize = 1_000;
@@ -65,19 +66,27 @@ impl History {
         &mut self,
         file: &ManifestEntry,
         at: UnixMillis,
+        trusts_history: bool,
     ) -> Option<Finding> {
         // The ETag of a multipart upload ends with a hyphen and the number of parts.
         let is_multipart = file.status.version.to_etag().contains('-');
-        if !is_multipart || at.since(file.status.modified) >= UPLOAD_DURATION_MAX {
+        let is_old = at.since(file.status.modified) >= UPLOAD_DURATION_MAX;
+        if !is_multipart || (is_old && trusts_history) {
             return None;
         }
         self.recent_upload_files += 1;
         if self.recent_uploads.len() < NAMED_MAX {
             self.recent_uploads.push(file.key.to_string());
         }
-        let why = "perhaps after the snapshot's time: the store dates a multipart upload by its \
-                   start; to leave it out, choose a time before its date";
-        Some(Finding::new("came", file.key.name(), why.to_owned()))
+        let remedy = match is_old {
+            true => "if no upload takes more than 24 hours, add --trust-history",
+            false => "to leave it out, choose a time before its date",
+        };
+        let why = format!(
+            "perhaps after the snapshot's time: the store dates a multipart upload by its start; \
+             {remedy}"
+        );
+        Some(Finding::new("came", file.key.name(), why))
     }
 }
 

@@ -268,7 +268,7 @@ impl Snapshots {
     async fn build(&self, new: NewSnapshot, observer: &dyn CreationObserver) -> Result<()> {
         let (record, snapshot_store) = self.prepare_creation(&new.name).await?;
         let retention = check_retention(&snapshot_store, &new).await?;
-        let NewSnapshot { name: snapshot, path, protection, created, at } = new;
+        let NewSnapshot { name: snapshot, path, protection, created, at, trusts_history } = new;
         let keep = protection == Protection::Copies;
         if let Some(at) = at {
             if keep || at > created {
@@ -288,6 +288,7 @@ impl Snapshots {
             kind: record.kind,
             protection,
             retention,
+            trusts_history,
             cached_status: known,
             observer,
         }

@@ -91,6 +91,7 @@ impl Fixture {
             kind: StoreKind::Objects,
             protection: if keep { Protection::Copies } else { Protection::Optional },
             retention: VersionRetention::Identified,
+            trusts_history: false,
             cached_status: &|_| None,
             observer: listener,
         };

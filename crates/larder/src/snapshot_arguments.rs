@@ -29,6 +29,10 @@ pub(crate) enum SnapshotCommand {
         /// "2026-03-10 09:00" in local time.
         #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "keep")]
         at: Option<UnixMillis>,
+        /// With --at, accept that old versions may have expired, and assume that no multipart
+        /// upload took more than 24 hours.
+        #[arg(long = "trust-history", requires = "at")]
+        trusts_history: bool,
         /// Start the job and return immediately; track it with `larder jobs`.
         #[arg(long)]
         detach: bool,

@@ -43,7 +43,10 @@ def test_only_a_rule_that_can_erase_its_versions_puts_a_snapshot_in_doubt(store)
         ("logs/", EXPIRY, False), ("", {"Expiration": {"Days": 9}}, False),
     ]):
         set_rule(store, prefix, rule)
-        assert (GAP in node.cli("snapshot", "create", f"lake@v{number}", "--at", now()).stderr) == warns, (prefix, rule)
+        create = ["snapshot", "create", f"lake@v{number}", "--at", now()]
+        done = node.cli(*create, check=False)
+        assert (done.returncode, GAP in done.stderr) == (2 * warns, warns), (prefix, rule)
+        assert not warns or GAP in node.cli(*create, "--trust-history").stderr
     for words in ["show", "lake@v0"], ["restore", "lake@v0"], ["diff", "lake@v0", "lake"], ["diff", "lake@v3", "lake@v0"]:
         assert GAP in node.cli("snapshot", *words).stderr, words
     verified = node.cli("snapshot", "verify", "lake@v0")
@@ -64,7 +67,9 @@ def test_a_multipart_upload_that_may_have_ended_later_is_a_finding(store):
     with Relay(store.server) as relay:
         relay.intercept = as_amazon
         node = store.start(endpoint=relay.url)
-        said = lines(node, "snapshot", "create", "lake@v", "--at", now(), exit_code=1)
+        said = lines(node, "snapshot", "create", "lake@all", "--at", now(), exit_code=1)
+        assert [it["path"] for it in said if "what" in it] == ["set/ancient", "set/checkpoint"]
+        said = lines(node, "snapshot", "create", "lake@v", "--at", now(), "--trust-history", exit_code=1)
         assert [(it["what"], it["path"]) for it in said if "what" in it] == [("came", "set/checkpoint")]
         assert lines(node, "snapshot", "show", "lake@v")[0]["history"]["recent_uploads"] == ["set/checkpoint"]
 
@@ -89,7 +94,7 @@ def test_a_file_whose_history_has_expired_is_removed_only_on_request(store, comm
     then = now()
     store.put("set/labels", b"new")
     store.server.s3.delete_object(Bucket=store.bucket, Key="set/labels", VersionId=expired)
-    node.cli("snapshot", "create", "lake@v", "--at", then)
+    node.cli("snapshot", "create", "lake@v", "--at", then, "--trust-history")
     store.server.s3.delete_bucket_lifecycle(Bucket=store.bucket)
     assert "--trust-history" in refusal(node, *command.split(), "--delete")
     assert "- /lake/set/labels" in node.cli("snapshot", "restore", "lake@v", "--delete").stdout
@@ -106,7 +111,7 @@ def test_removals_need_the_bucket_to_say_that_it_has_no_rules(store):
         node = store.start(endpoint=relay.url)
         node.cli("snapshot", "create", "lake@known", "--at", then)
         relay.intercept = lambda request: "lifecycle" in request.query and error(403, "AccessDenied")
-        node.cli("snapshot", "create", "lake@unknown", "--at", then)
+        node.cli("snapshot", "create", "lake@unknown", "--at", then, "--trust-history")
         assert "s3:GetLifecycleConfiguration" in refusal(node, "snapshot", "restore", "lake@unknown", "--delete", "--yes")
         assert GAP not in node.cli("snapshot", "restore", "lake@known", "--delete", "--yes").stderr
     assert store.keys("set/") == ["images"]

@@ -33,6 +33,7 @@ struct Creation {
     keep: bool,
     no_keep: bool,
     at: Option<larder_core::UnixMillis>,
+    trusts_history: bool,
 }
 
 pub(super) async fn handle_request(
@@ -42,13 +43,24 @@ pub(super) async fn handle_request(
     let Call { context, caller, audit } = call;
     let snapshots = context.snapshots()?;
     let mut lines = match body {
-        SnapshotRequest::Create { snapshot, path, keep, no_keep, at } => {
+        SnapshotRequest::Create { snapshot, path, keep, no_keep, at, trusts_history } => {
             let jobs = context.jobs;
             let audit = audit.clone();
             let uid = uid(&caller);
-            Creation { jobs, snapshots, audit, uid, snapshot, path, keep, no_keep, at }
-                .events()
-                .boxed()
+            Creation {
+                jobs,
+                snapshots,
+                audit,
+                uid,
+                snapshot,
+                path,
+                keep,
+                no_keep,
+                at,
+                trusts_history,
+            }
+            .events()
+            .boxed()
         }
         request => snapshots.submit(request).boxed(),
     };
@@ -79,13 +91,14 @@ impl Creation {
     }
 
     async fn run(self, events: &mpsc::Sender<SnapshotEvent>) -> larder_core::Result<()> {
-        let Self { jobs, snapshots, audit, uid, snapshot, path, keep, no_keep, at } = self;
+        let Self { jobs, snapshots, audit, uid, snapshot, path, .. } = self;
+        let Self { keep, no_keep, at, trusts_history, .. } = self;
         let snapshot = SnapshotName::parse(&snapshot)?;
         let path = format!("/{}/{path}", snapshot.origin());
         let name = snapshot.label().to_owned();
         let spec = JobSpec {
             reports_files: true,
-            ..JobSpec::new(JobKind::Snapshot { path, name, keep, no_keep, at })
+            ..JobSpec::new(JobKind::Snapshot { path, name, keep, no_keep, at, trusts_history })
         };
         let id = audit.job(jobs.start(uid, spec).await?).job.id;
         let mut chunks = jobs.files(&id)?;

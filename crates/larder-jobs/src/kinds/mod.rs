@@ -26,8 +26,8 @@ pub(crate) fn of(work: &JobKind) -> Box<dyn kind::Kind> {
         JobKind::Remove { path } => Box::new(remove::Remove { path }),
         JobKind::Leave => Box::new(leave::Leave),
         JobKind::Free { path, recursive, unpin } => Box::new(free::Free { path, recursive, unpin }),
-        JobKind::Snapshot { path, name, keep, no_keep, at } => {
-            Box::new(snapshot::CreateSnapshot { path, name, keep, no_keep, at })
+        JobKind::Snapshot { path, name, keep, no_keep, at, trusts_history } => {
+            Box::new(snapshot::CreateSnapshot { path, name, keep, no_keep, at, trusts_history })
         }
     }
 }

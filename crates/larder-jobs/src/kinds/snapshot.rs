@@ -39,6 +39,7 @@ pub(super) struct CreateSnapshot {
     pub(super) keep: bool,
     pub(super) no_keep: bool,
     pub(super) at: Option<UnixMillis>,
+    pub(super) trusts_history: bool,
 }
 
 /// Records the events of a creation in its job.
@@ -71,7 +72,9 @@ impl CreateSnapshot {
             (false, _) => Protection::Optional,
         };
         let name = SnapshotName::new(&mount, &self.name)?;
-        Ok(NewSnapshot { name, path: key.as_str().to_owned(), protection, created, at: self.at })
+        let Self { at, trusts_history, .. } = *self;
+        let path = key.as_str().to_owned();
+        Ok(NewSnapshot { name, path, protection, created, at, trusts_history })
     }
 }
 

@@ -113,6 +113,10 @@ pub enum JobKind {
         /// The past time whose versions the snapshot has.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         at: Option<UnixMillis>,
+        /// Whether to accept that the versions of `at` may have expired, and to assume that no
+        /// multipart upload took more than a day.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        trusts_history: bool,
     },
 }
 

@@ -43,7 +43,16 @@ fn relative_to_mount<'a>(mount: &str, path: &'a str) -> &'a str {
 
 pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) -> CliResult {
     let request = match command {
-        SnapshotCommand::Create { mount, name, path, keep, no_keep, at, detach } => {
+        SnapshotCommand::Create {
+            mount,
+            name,
+            path,
+            keep,
+            no_keep,
+            at,
+            trusts_history,
+            detach,
+        } => {
             let [mount, name, path] = split_target(&mount, &name, &path)?.map(str::to_owned);
             let mount = parse_mount_name(&mount)?;
             let snapshot = SnapshotName::new(&mount, &name)?.mount_name().clone();
@@ -51,10 +60,10 @@ pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) 
             let path = relative_to_mount(mount.as_str(), &path).to_owned();
             if detach {
                 let path = format!("/{mount}/{path}");
-                let work = JobKind::Snapshot { path, name, keep, no_keep, at };
+                let work = JobKind::Snapshot { path, name, keep, no_keep, at, trusts_history };
                 return start_detached(state, work, format).await;
             }
-            SnapshotRequest::Create { snapshot, path, keep, no_keep, at }
+            SnapshotRequest::Create { snapshot, path, keep, no_keep, at, trusts_history }
         }
         SnapshotCommand::List { mount } => SnapshotRequest::List(parse_mount_name(&mount)?),
         SnapshotCommand::Show { snapshot } => SnapshotRequest::Show(parse_mount_name(&snapshot)?),
