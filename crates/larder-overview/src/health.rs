@@ -39,7 +39,7 @@ pub struct HealthCheck {
 }
 
 /// All health checks.
-pub static CHECKS: [HealthCheck; 13] = [
+pub static CHECKS: [HealthCheck; 14] = [
     check("server", "Larder is not serving", server).stops_serving(),
     check("fuse", "The FUSE mount is lost", |_, _| {}).stops_serving(),
     check("state", "The state directory is not usable", |_, _| {}),
@@ -50,6 +50,7 @@ pub static CHECKS: [HealthCheck; 13] = [
     check(MEMBERS, "The cluster is inconsistent", nodes),
     check("requests", "Requests are slow", requests),
     check("config", "The configuration is not in effect", reload),
+    check("keys", "A policy allows what it is meant to deny", |_, _| {}),
     check("jobs", "Jobs are failing", jobs),
     check("files", "Corrupt Parquet files were read", files),
     check("notifications", "Change notifications are failing", feeds),

@@ -8,7 +8,7 @@ import subprocess
 import time
 
 from support.harness import ROOT, Larder, contents, until
-from support.named_keys import client, get
+from support.named_keys import allow, client, deny, get, give
 from support.overviews import api
 from support.pins import pinned
 
@@ -200,3 +200,28 @@ def test_rules_that_choose_write_back_open(tmp_path):
         assert {it["path"]: it["write_back"] for it in rules} == {"/lake/runs": True, "/lake/runs/locks": False}
     finally:
         larder.stop()
+
+
+def test_a_stored_deny_that_matches_nothing_fails_a_health_check(make_larder, tmp_path):
+    (tmp_path / "files").mkdir()
+    (larder := make_larder({"lake": f"file://{tmp_path}/files"})).start()
+    statements = [allow("s3:*"), deny("s3:DeleteObject")]
+    give(larder, "ana", statements)
+    give(larder, "bob", [deny("s3:*", "later/*")], "--allow-unknown-mounts")
+    larder.cli("doctor")
+    larder.stop()
+    # Up to 0.5.0 a policy was stored unchecked.
+    text = (larder.state / "register").read_text().split("\n", 1)[1].replace("DeleteObject", "DeleteObjects")
+    text = text.replace('"is_admitted":true,', "", 1)
+    (larder.state / "register").write_text(f"{crc32c(text)}\n{text}")
+    larder.start()
+    doctor = larder.cli("doctor", check=False)
+    assert doctor.returncode != 0 and "larder keys set ana" in doctor.stdout and "key bob" not in doctor.stdout
+
+    def problems():
+        return [it for it in json.loads(larder.cli("status", "--json", check=False).stdout)["problems"] if it["check"] == "keys"]
+
+    [problem] = problems()
+    assert "s3:DeleteObjects" in problem["detail"] and "ana" not in problem["summary"]
+    give(larder, "ana", statements, verb="set")
+    until(lambda: not problems())

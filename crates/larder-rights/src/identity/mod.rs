@@ -312,6 +312,7 @@ mod tests {
             unknown: serde_json::Map::new(),
             credentials: generate_credentials().unwrap(),
             former: None,
+            is_admitted: false,
             policy: Some(r#"{"Statement": [], "Unknown": "yet"}"#.to_owned()),
             limits: Limits::default(),
         });

@@ -121,6 +121,18 @@ impl ReplicatedKeyStore {
         entries.iter().filter_map(|(name, entry)| report(name, entry, false)).collect()
     }
 
+    /// Returns the name and the mistake of each key whose policy was stored without
+    /// [admission](Policy::admit), and has a restriction that matches nothing.
+    pub fn void_restrictions(&self, mounts: &[&str]) -> Vec<(String, String)> {
+        let records = self.records.lock().clone();
+        let unchecked = records.into_iter().filter(|(_, key)| !key.is_admitted);
+        let mistakes = unchecked.filter_map(|(name, key)| {
+            let mistake = Policy::void_restriction(key.policy.as_ref()?, &name, mounts)?;
+            Some((name, mistake))
+        });
+        mistakes.collect()
+    }
+
     /// Applies key changes and pushes them to all nodes. The caller, who knows the mounts, has
     /// passed them to [`KeyChange::admit_policy`].
     ///
@@ -263,6 +275,7 @@ impl KeyChange {
                 credentials: credentials()?,
                 former: None,
                 policy: None,
+                is_admitted: false,
                 limits: Limits::default(),
                 unknown: serde_json::Map::new(),
             },
@@ -287,6 +300,7 @@ impl KeyChange {
         if let Some(text) = &self.policy {
             Policy::parse(text, name, name).map_err(|error| error.context(name))?;
             key.policy = Some(text.trim_start_matches('\u{feff}').to_owned());
+            key.is_admitted = true;
         }
         if self.bytes_per_second.is_some_and(|rate| (1..BYTES_PER_SECOND_MIN).contains(&rate)) {
             return Err(Error::invalid(

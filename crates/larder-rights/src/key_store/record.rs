@@ -24,6 +24,10 @@ pub(crate) struct KeyRecord {
     /// The credentials from before the last rotation, and when they expire.
     pub(crate) former: Option<(Credentials, UnixMillis)>,
     pub(crate) policy: Option<String>,
+    /// Whether `policy` has passed [`Policy::admit`](crate::Policy::admit). Releases up to 0.5.0
+    /// stored policies without that check.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_admitted: bool,
     pub(crate) limits: Limits,
     /// The fields of newer releases, which an edit on this node preserves.
     #[serde(flatten)]

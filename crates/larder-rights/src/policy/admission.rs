@@ -49,6 +49,12 @@ impl Policy {
         Err(Error::invalid(refused.message + hint))
     }
 
+    /// Returns a message for the first restriction that matches nothing, if there is one.
+    pub(crate) fn void_restriction(text: &str, user: &str, mounts: &[&str]) -> Option<String> {
+        let mut mistakes = mistakes::find(text, user, mounts).into_iter();
+        mistakes.find(|it| it.consequence != Consequence::PermissionIsVoid).map(|it| it.message)
+    }
+
     /// Returns a message for each part of a policy that matches nothing.
     pub fn warnings(text: &str, user: &str, mounts: &[&str]) -> Vec<String> {
         mistakes::find(text, user, mounts).into_iter().map(|it| it.message).collect()

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The server's checks of its configuration and its machine. They run in the background, so that
-//! the health checks report whatever `larder doctor` would fail for.
+//! The server's checks of its configuration, its keys and its machine. They run in the background,
+//! so that the health checks report whatever `larder doctor` would fail for.
 //!
 //! The files may be on a disk that hangs. So one inspection runs at a time, on a blocking thread,
 //! and nobody waits for it without a limit.
@@ -43,6 +43,8 @@ const CONFIG_INTERVAL: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long a status request waits to learn whether a failure has been repaired.
 const RECHECK_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of keys that are reported at once.
+const KEYS_SHOWN_MAX: usize = 10;
 
 /// Runs inspections, and keeps the failures of the last one.
 pub(super) struct Inspector {
@@ -53,6 +55,8 @@ pub(super) struct Inspector {
     /// `None` before the first inspection.
     failed: watch::Sender<Option<Vec<Check>>>,
     mount: Option<MountWatch>,
+    /// Checking many policies is slow, so the result is kept until the keys or the mounts change.
+    keys: parking_lot::Mutex<Option<KeyInspection>>,
     /// What the last inspection has found out about the FUSE mount.
     pub(super) fuse_features: parking_lot::Mutex<Vec<FuseFeature>>,
 }
@@ -71,6 +75,13 @@ struct Validation {
     /// `None` if there is no file, or its metadata is unreadable.
     stamp: Option<FileStamp>,
     at: Duration,
+}
+
+/// The failed checks of one generation of the keys, with one set of mounts.
+struct KeyInspection {
+    generation: u64,
+    mounts: Vec<String>,
+    failed: Vec<Check>,
 }
 
 /// Whether an inspection trusts a recent validation of the configuration.
@@ -96,6 +107,7 @@ impl Inspector {
             validated,
             failed: watch::Sender::new(None),
             mount,
+            keys: Default::default(),
             fuse_features: Default::default(),
         });
         let inspector = Arc::clone(&this);
@@ -125,7 +137,7 @@ impl Inspector {
             let inspect = move || {
                 let running = this.reloader.running();
                 let config = this.check_config(&running, &mut validated, depth);
-                this.record([config, this.check_machine(&running)].concat())
+                this.record([config, this.check_keys(), this.check_machine(&running)].concat())
             };
             tokio::task::spawn_blocking(inspect).await.ok()
         };
@@ -165,6 +177,28 @@ impl Inspector {
             checks.push(Check::new(Verdict::Ok, "config", finding));
         }
         checks
+    }
+
+    /// Finds the stored policies whose restrictions have no effect. Such a policy has to load.
+    fn check_keys(&self) -> Vec<Check> {
+        let ServerComponents { key_store, filesystem, .. } = &self.components;
+        let generation = key_store.rights().generation();
+        let mounts: Vec<_> = filesystem.mounts().iter().map(|it| it.name.to_string()).collect();
+        let mut last = self.keys.lock();
+        last.take_if(|it| it.generation != generation || it.mounts != mounts);
+        let inspect = || {
+            let names: Vec<_> = mounts.iter().map(String::as_str).collect();
+            let found = key_store.void_restrictions(&names).into_iter().take(KEYS_SHOWN_MAX);
+            let failed = found.map(|(name, mistake)| {
+                let finding = format!(
+                    "key {name} is less restricted than its policy says: {mistake}; then run \
+                     `larder keys set {name} --policy FILE`"
+                );
+                Check::new(Verdict::Fail, "keys", finding)
+            });
+            KeyInspection { generation, failed: failed.collect(), mounts }
+        };
+        last.get_or_insert_with(inspect).failed.clone()
     }
 
     fn check_machine(&self, EffectiveConfig { config, state, .. }: &EffectiveConfig) -> Vec<Check> {
