@@ -4,7 +4,6 @@
 import collections
 import operator
 import os
-import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass
 from typing import Any
@@ -123,11 +122,9 @@ class Sampler:
         shard = _ranks.outer_shard()
         rank, world_size = self._placement(shard)
         if not self._is_placed and (variable := _ranks.unranked_tasks()):
-            warnings.warn(
-                f"{variable} is set, but no rank is, so each process gets all samples; join a "
-                "process group first, or pass rank and world_size (1 for independent runs)",
-                RuntimeWarning,
-                stacklevel=2,
+            raise RuntimeError(
+                f"{variable} is set, but no rank is, so each process would get all samples; join "
+                "a process group first, or pass rank and world_size (1 for independent runs)"
             )
         if not self._is_epoch_chosen and (epoch := _ranks.outer_epoch()) is not None:
             self.set_epoch(epoch)

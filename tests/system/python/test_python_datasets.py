@@ -241,10 +241,11 @@ def test_an_epoch_is_resumed_on_any_number_of_ranks(package, drop_last):
         assert 0 <= size - len(seen) < ranks if drop_last else 0 <= len(seen) - size < 7, seed
 
 
-def test_tasks_without_ranks_are_warned(package, monkeypatch):
+def test_tasks_without_ranks_are_refused(package, monkeypatch):
     monkeypatch.setenv("SLURM_STEP_NUM_TASKS", "2")
-    with pytest.warns(RuntimeWarning, match="each process gets all samples"):
+    with pytest.raises(RuntimeError, match="each process would get all samples"):
         iter(package.Sampler(range(9)))
+    assert len(list(package.Sampler(range(9), rank=0, world_size=1))) == 9
 
 
 def test_ranges_belong_to_one_version_of_their_file(package, lake, node):
