@@ -4,8 +4,10 @@
 import errno
 from collections import Counter, defaultdict
 from collections.abc import Sequence
+from itertools import batched
 
 from . import _fsspec_objects as objects
+from ._control import Control
 from ._fsspec_objects import DELETE_KEYS_MAX, Entry, if_unchanged, os_error
 from ._fsspec_threads import map_concurrently
 from ._fsspec_tree import Tree, ancestors_of
@@ -17,6 +19,8 @@ Pair = tuple[Entry, str]
 
 # S3's limit for CopyObject.
 COPY_SIZE_MAX = 5 << 30
+# How many names one request checks for symbolic links.
+_LINK_CHECKS_MAX = 200
 
 
 def copy(transport: Transport, pairs: Sequence[Pair], *, ignore_missing: bool) -> None:
@@ -36,7 +40,9 @@ def copy(transport: Transport, pairs: Sequence[Pair], *, ignore_missing: bool) -
     list(map_concurrently(copy_one, pairs))
 
 
-def move(transport: Transport, pairs: Sequence[Pair], *, drop_protection: bool) -> None:
+def move(
+    transport: Transport, control: Control, pairs: Sequence[Pair], *, drop_protection: bool
+) -> None:
     """Copies all sources, and then removes each that is still the version that was copied."""
     tree = Tree(transport)
     pairs = [pair for pair in pairs if _identity(pair[0].name) != _identity(pair[1])]
@@ -50,6 +56,8 @@ def move(transport: Transport, pairs: Sequence[Pair], *, drop_protection: bool) 
         return source, pair[1]
 
     pairs = list(map_concurrently(resolve, pairs))
+    if not drop_protection:
+        _check_no_local_links(control, [source for source, _ in pairs])
     implied = implied_directories(pairs)
 
     def copy_version(pair: Pair) -> Entry:
@@ -129,6 +137,21 @@ def _check_not_an_alias(tree: Tree, source: Entry, target: str) -> None:
     if existing and existing._replace(name=source.name) == tree.list_file(source.name):
         message = f"it may be the same file as /{source.name}; use `larder mv`, which can tell"
         raise os_error(errno.EINVAL, target, message)
+
+
+def _check_no_local_links(control: Control, sources: Sequence[Entry]) -> None:
+    """The S3 API follows the links of a directory store, so a move would copy their targets."""
+    remedy = "use `larder mv -r` on its directory, or pass drop_protection=True"
+    files = [it for it in sources if not it.is_directory]
+    local = next(filter(objects.is_in_directory_store, files), None)
+    if local and not control.is_local:
+        message = f"only the control socket can tell whether it is a symbolic link; {remedy}"
+        raise os_error(errno.ENOTSUP, local.name, message)
+    if control.is_local and (local or not files):
+        for paths in batched((f"/{it.name}" for it in sources), _LINK_CHECKS_MAX, strict=False):
+            for link in control.post("/links", paths, paths[0]):
+                message = f"it is a symbolic link, so nothing was moved; {remedy}"
+                raise os_error(errno.ENOTSUP, link.removeprefix("/"), message)
 
 
 def _check_nothing_lost(transport: Transport, source: Entry, target: str) -> None:

@@ -9,6 +9,7 @@ import errno
 import hashlib
 import os
 import re
+import stat
 from collections.abc import Callable, Mapping, Sequence
 from email.utils import parsedate_to_datetime
 from http.client import HTTPMessage
@@ -37,6 +38,8 @@ _STORE_ATTRIBUTES = {
     "x-amz-storage-class": "storage class",
     "x-amz-website-redirect-location": "website redirect",
 }
+# The ETag of a local file: its mtime, length, inode and optional ctime.
+_FINGERPRINT = re.compile('"?[0-9a-f]+(-[0-9a-f]+){2,3}"?')
 _CONTENT_HEADERS = (
     "cache-control",
     "content-disposition",
@@ -114,7 +117,24 @@ def store_attributes(transport: Transport, name: str) -> set[str]:
     """Returns the kinds of attribute that a file has, of those that a copy may silently lack."""
     headers = transport.send(Request("HEAD", f"/{name}")).headers
     present = {it.lower() for it in headers if headers[it] not in ("0", "OFF", "STANDARD")}
-    return {kind for header, kind in _STORE_ATTRIBUTES.items() if header in present}
+    kinds = {kind for header, kind in _STORE_ATTRIBUTES.items() if header in present}
+    # A directory store keeps the metadata of a link, but in a regular file.
+    is_link = _is_link_mode(headers.get("x-amz-meta-mode", ""))
+    if is_link and not is_in_directory_store(_entry_of(name, headers)):
+        kinds.add("type (symbolic link)")
+    return kinds
+
+
+def is_in_directory_store(file: Entry) -> bool:
+    """Returns whether a file is in a `file://` mount, as its ETag shows."""
+    return _FINGERPRINT.fullmatch(file.etag or "") is not None
+
+
+def _is_link_mode(mode: str) -> bool:
+    """Tools write a mode in octal or in decimal."""
+    if re.fullmatch("0*12[0-7]{4}", mode):
+        return True
+    return re.fullmatch("[0-9]{5}", mode) is not None and stat.S_ISLNK(int(mode) & 0xFFFF)
 
 
 def read(transport: Transport, name: str, start: int, end: int | None) -> bytes:

@@ -306,11 +306,16 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **kwargs: Any,
     ) -> None:
         pairs = self._select(recursive, maxdepth).pair(rpath, lpath, LOCAL)
+        skipped = []
         if recursive and is_single(lpath):
             # A key with a `..` segment must not choose a place outside the target.
             shown = visible(source for source, _ in pairs)
+            skipped = [it for it, _ in pairs if it.size and shown.get(it.name) != it]
             pairs = [pair for pair in pairs if shown.get(pair[0].name) == pair[0]]
         download_many(self.client, pairs, callback)
+        if skipped:
+            message = f"{len(skipped)} keys are not valid paths and were not downloaded"
+            raise os_error(errno.EINVAL, skipped[0].name, f"{message}; use get_file for each")
 
     # Changes
 
@@ -402,7 +407,8 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Copies on the server, and then removes the versions that it copied. It is not atomic.
 
         Moving a whole mount needs `yes`. Nothing is removed if a copy lacks the tags, KMS key,
-        lock or storage class of its source, unless `drop_protection` is set.
+        lock or storage class of its source, or if a symbolic link would become a file, unless
+        `drop_protection` is set.
         """
         if list(map(_name, as_texts(path1))) == list(map(_name, as_texts(path2))):
             return
@@ -413,7 +419,7 @@ class LarderFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if recursive and not yes:
             _refuse_whole_mount(path1)
         pairs = self._select(recursive, maxdepth).pair(path1, path2, self._side())
-        changes.move(self._transport, pairs, drop_protection=drop_protection)
+        changes.move(self._transport, self.client._control, pairs, drop_protection=drop_protection)
 
     def rm_file(self, path: StrPath) -> None:
         changes.remove(self._transport, [Entry(_name(path))], recursive=False)

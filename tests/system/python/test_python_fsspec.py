@@ -224,7 +224,8 @@ def test_keys_that_are_no_paths_are_hidden_but_removed(package, larder_on, origi
     fs = fsspec.filesystem("larder", state=larder.state)
     assert fs.find("lake/d") == ["lake/d/both/y", "lake/d/ok"] and "not valid paths" in caplog.text
     assert fs.cat("lake/d//x") == b"d//x"
-    fs.get("lake/d", tmp_path / "a/b/d", recursive=True)
+    with pytest.raises(OSError, match="3 keys"):
+        fs.get("lake/d", tmp_path / "a/b/d", recursive=True)
     assert {it.name for it in (tmp_path / "a").rglob("*") if it.is_file()} == {"ok", "y"}
     fs.rm("lake/d", recursive=True)
     assert origin.s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 0

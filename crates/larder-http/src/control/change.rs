@@ -18,6 +18,7 @@ use larder_client::{
 use larder_control::{CopyBody, CopyResponse, PathBody};
 use larder_core::{
     Attributes, Error, FileStatus, Path, StoreKind, TransferProgress, link::EntryOperation,
+    optional,
 };
 use parking_lot::Mutex;
 
@@ -37,6 +38,7 @@ pub(super) fn router() -> Router<HttpContext> {
         .route("/v1/remove", post(remove))
         .route("/v1/copy", post(copy))
         .route("/v1/move", post(rename))
+        .route("/v1/links", post(links))
         .route("/v1/transfer", get(transfers::report))
         .layer(Extension(Transfers::default()))
 }
@@ -107,13 +109,33 @@ async fn rename(
 /// reports a source that can't be looked up.
 async fn loses_link(filesystem: &Filesystem, grant: &Grant, from: &Path, to: &Path) -> bool {
     if filesystem.kind(&from.mount) == StoreKind::Directory {
-        let found =
-            filesystem.writer().by_name(grant, from.clone(), EntryOperation::ReadLink).await;
-        return found.is_ok_and(|links| !links.is_empty());
+        return is_local_link(filesystem, grant, from).await.unwrap_or(false);
     }
     let stat = StatRequest::with_user_metadata(from.clone());
     filesystem.kind(&to.mount) != StoreKind::Objects
         && filesystem.stat(grant, stat).await.is_ok_and(|it| it.status.is_link())
+}
+
+/// Returns those of the paths that are symbolic links of a directory store. The S3 front end
+/// follows such links, so its clients can't see them.
+async fn links(call: Call, JsonBody(paths): JsonBody<Vec<String>>) -> JsonReply<Vec<String>> {
+    let filesystem = &call.context.filesystem;
+    let grant = Grant::deferred(call.caller);
+    let mut links = Vec::new();
+    for text in paths {
+        if is_local_link(filesystem, &grant, &text.parse()?).await? {
+            links.push(text);
+        }
+    }
+    Ok(Json(links))
+}
+
+async fn is_local_link(filesystem: &Filesystem, grant: &Grant, path: &Path) -> Result<bool, Error> {
+    if filesystem.kind(&path.mount) != StoreKind::Directory || path.key.is_root() {
+        return Ok(false);
+    }
+    let found = filesystem.writer().by_name(grant, path.clone(), EntryOperation::ReadLink).await;
+    Ok(optional(found)?.is_some_and(|links| !links.is_empty()))
 }
 
 async fn copy(
