@@ -3,7 +3,6 @@
 //! function from the source tree to findings. The tests show that each rule fails on a small bad
 //! tree.
 
-mod binding;
 mod crate_graph;
 mod cycle;
 mod dependency;
@@ -38,7 +37,6 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
     dependency::check(&tree, &mut findings)?;
     name::check(&tree, &mut findings);
     source::check(&tree, &mut findings);
-    binding::check(&tree, &mut findings);
     spawn::check(&tree, &mut findings);
     leftover::check(&tree, &mut findings);
     doc_reference::check(&tree, &mut findings);

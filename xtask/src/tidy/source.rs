@@ -1,16 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks the layout of Rust files: the licence header, the module doc, and the length of the file,
-//! its lines and its functions.
+//! Checks the layout of Rust files: the licence header, the module doc, and the length of the file
+//! and its lines. Clippy checks the length of functions.
 //!
 //! Tests do not count towards a file's length: files under a `tests` directory or named `tests.rs`,
 //! and a `#[cfg(test)]` module at the end of a file. The other rules still apply to them.
 
-use proc_macro2::Span;
-use syn::{
-    Attribute, Block, ImplItemFn, Item, ItemFn, Signature, TraitItemFn,
-    spanned::Spanned,
-    visit::{self, Visit},
-};
+use syn::{Attribute, Item, spanned::Spanned};
 
 use super::{
     Finding,
@@ -18,7 +13,6 @@ use super::{
 };
 
 const FILE_LINES_MAX: usize = 500;
-const FUNCTION_LINES_MAX: usize = 70;
 const COLUMNS_MAX: usize = 100;
 const LICENCE: &str = "// SPDX-License-Identifier: Apache-2.0";
 
@@ -28,10 +22,7 @@ pub(super) fn check(tree: &Tree, findings: &mut Vec<Finding>) {
         check_header(file, findings);
         check_columns(file, findings);
         match file.syntax() {
-            Ok(parsed) => {
-                check_length(file, parsed, findings);
-                check_functions(file, parsed, findings);
-            }
+            Ok(parsed) => check_length(file, parsed, findings),
             Err(error) => {
                 let found = Finding::new(&file.path, "syntax", format!("does not parse: {error}"));
                 findings.push(found.at(error.span().start().line));
@@ -95,52 +86,5 @@ fn test_module_lines(item: &Item) -> usize {
     if module.content.is_none() || !module.attrs.iter().any(is_test) {
         return 0;
     }
-    lines(module.span(), module.span())
-}
-
-fn check_functions(file: &File, parsed: &syn::File, findings: &mut Vec<Finding>) {
-    let mut visitor = FunctionLengthVisitor { path: &file.path, findings };
-    visitor.visit_file(parsed);
-}
-
-/// A visitor that reports functions that are too long.
-struct FunctionLengthVisitor<'a> {
-    path: &'a str,
-    findings: &'a mut Vec<Finding>,
-}
-
-impl FunctionLengthVisitor<'_> {
-    fn function(&mut self, signature: &Signature, body: &Block) {
-        let lines = lines(signature.span(), body.span());
-        if lines > FUNCTION_LINES_MAX {
-            let name = &signature.ident;
-            let message = format!("`{name}` has {lines} lines; the limit is {FUNCTION_LINES_MAX}");
-            let found = Finding::new(self.path, "function-length", message);
-            self.findings.push(found.at(signature.span().start().line));
-        }
-    }
-}
-
-impl<'ast> Visit<'ast> for FunctionLengthVisitor<'_> {
-    fn visit_item_fn(&mut self, item: &'ast ItemFn) {
-        self.function(&item.sig, &item.block);
-        visit::visit_item_fn(self, item);
-    }
-
-    fn visit_impl_item_fn(&mut self, item: &'ast ImplItemFn) {
-        self.function(&item.sig, &item.block);
-        visit::visit_impl_item_fn(self, item);
-    }
-
-    fn visit_trait_item_fn(&mut self, item: &'ast TraitItemFn) {
-        if let Some(body) = &item.default {
-            self.function(&item.sig, body);
-        }
-        visit::visit_trait_item_fn(self, item);
-    }
-}
-
-/// Counts the lines from the start of `from` to the end of `to`, inclusive.
-fn lines(from: Span, to: Span) -> usize {
-    to.end().line + 1 - from.start().line
+    module.span().end().line + 1 - module.span().start().line
 }

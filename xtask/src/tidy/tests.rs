@@ -24,11 +24,6 @@ fn source(body: &str) -> String {
     format!("{GOOD_SOURCE}{body}")
 }
 
-/// Returns the source of a function with the given number of lines.
-fn function(lines: usize) -> String {
-    format!("fn long() {{\n{}}}\n", "    let _ = 1;\n".repeat(lines - 2))
-}
-
 #[test]
 fn a_good_tree_has_no_findings() {
     let long_tests = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", "// line\n".repeat(600));
@@ -40,7 +35,7 @@ fn a_good_tree_has_no_findings() {
             "[package]\nname = \"larder-pages\"\n[dependencies]\n\
           larder-core.workspace = true\nbytes = { workspace = true }\n",
         ),
-        ("crates/larder-pages/src/lib.rs", &source(&function(70))),
+        ("crates/larder-pages/src/lib.rs", &source("fn open() {}\n")),
         ("crates/larder-pages/src/tested.rs", &source(&long_tests)),
         ("crates/larder-pages/tests/it/main.rs", &source(&"// line\n".repeat(600))),
         ("target/common.rs", "dirty"),
@@ -122,21 +117,9 @@ fn a_file_opens_with_licence_and_doc() {
 #[test]
 fn length_is_bounded() {
     assert_eq!(findings(&[("a.rs", &source(&"// x\n".repeat(499)))]), ["a.rs file-length"]);
-    assert_eq!(findings(&[("a.rs", &source(&function(71)))]), ["a.rs function-length"]);
-    let method = format!("struct A;\nimpl A {{\n{}}}\n", function(71));
-    assert_eq!(findings(&[("a.rs", &source(&method))]), ["a.rs function-length"]);
     let long_line = format!("// {}\n", "ü".repeat(98));
     assert_eq!(findings(&[("a.rs", &source(&long_line))]), ["a.rs columns"]);
     assert_eq!(findings(&[("a.rs", &source("fn (\n"))]), ["a.rs syntax"]);
-}
-
-#[test]
-fn a_let_binds_one_value() {
-    let of = |statement| findings(&[("a.rs", &source(&format!("fn a() {{ {statement} }}\n")))]);
-    assert_eq!(of("let (a, b) = (1, 2);"), ["a.rs paired-binding"]);
-    assert_eq!(of("let (a, b): (u8, u8) = (1, 2);"), ["a.rs paired-binding"]);
-    assert!(of("let (a, b) = pair();").is_empty());
-    assert!(of("let (Some(a), None) = (x, y) else { return };").is_empty());
 }
 
 #[test]
