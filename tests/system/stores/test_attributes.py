@@ -216,12 +216,12 @@ def test_a_move_drops_tags_only_on_request(sites, flags, name):
     assert not site.exists(f"/own/{top}/a") and site.exists(f"/foreign/{top}/a")
 
 
-def test_a_private_directory_is_not_moved_into_a_bucket(sites):
+def test_a_private_directory_is_moved_into_a_bucket_with_a_marker(sites):
     site, top = sites(stores.Directory)
     site.store.put(f"{top}/private/a", {})
     (site.store.top / "own" / top / "private").chmod(0o700)
-    assert "cannot keep the file's permissions" in site.cli("mv", "-r", f"/own/{top}", f"/foreign/{top}")
-    assert site.exists(f"/own/{top}/private/a") and not site.exists(f"/foreign/{top}/private/a")
+    site.cli("mv", "-r", f"/own/{top}", f"/foreign/{top}", code=0)
+    assert site.exists(f"/foreign/{top}/private/") and site.exists(f"/foreign/{top}/private/a")
 
 
 def test_what_stands_in_for_an_encrypted_file_is_encrypted(sites):

@@ -28,6 +28,36 @@ pub(crate) struct MergedEntry {
     pub(crate) conflict: NameConflict,
     /// Whether this key, or one under it, failed in an earlier round.
     pub(crate) has_failed: bool,
+    /// One bit for each directory in the key, from the job's own on. It is set if the source's
+    /// listing shows that the directory has no marker.
+    pub(crate) unmarked: u64,
+}
+
+impl MergedEntry {
+    /// Returns whether the directory at `depth` in the key is known to have no marker.
+    pub(crate) fn is_unmarked(&self, depth: usize) -> bool {
+        depth < u64::BITS as usize && self.unmarked >> depth & 1 == 1
+    }
+}
+
+/// Returns a function that sets [`MergedEntry::unmarked`] for the entries of a listing, in order.
+/// The listing starts after the key `after`, so it says nothing of earlier markers.
+pub(crate) fn find_unmarked(after: String) -> impl FnMut(MergedEntry) -> MergedEntry {
+    let mut markers: Vec<String> = Vec::new();
+    move |mut item| {
+        let Some(Entry { key, .. }) = &item.from else { return item };
+        markers.retain(|marker| key.starts_with(marker));
+        if key.is_empty() || key.ends_with('/') {
+            markers.push(key.clone());
+        }
+        let ends = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
+        for (depth, end) in (0..u64::BITS).zip(ends) {
+            let is_listed = after.is_empty() || key[..end] > *after;
+            let is_marked = markers.iter().any(|marker| marker.len() == end);
+            item.unmarked |= u64::from(is_listed && !is_marked) << depth;
+        }
+        item
+    }
 }
 
 /// Whether a key is used as both a file and a directory, according to the listings. A field is

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The directories that jobs operate on, in a mount or on the local machine.
 
+pub(crate) mod access;
 pub(crate) mod directory;
 pub(crate) mod hard_links;
 pub(crate) mod links;

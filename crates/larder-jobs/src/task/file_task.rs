@@ -17,7 +17,7 @@ use tokio::sync::SemaphorePermit;
 use crate::{
     location::{
         directory::{Entry, Location, LocationView},
-        merge::{MergedEntry, merge},
+        merge::{MergedEntry, find_unmarked, merge},
         metadata::written_at,
     },
     select::{
@@ -134,7 +134,11 @@ impl Task {
             return from.map_ok(alone).boxed();
         }
         let to = self.to.as_ref().map_or_else(|| stream::empty().boxed(), entries);
-        merge(from, to, end.clone())
+        let items = merge(from, to, end.clone());
+        if self.to.is_some() && self.file_list.is_none() && self.from.lists_all_markers() {
+            return items.map_ok(find_unmarked(after.clone())).boxed();
+        }
+        items
     }
 
     /// Returns the path that patterns are matched against. A single-file job has an empty key, so

@@ -2,10 +2,13 @@
 //! Copies one source file: decides whether a copy is needed, checks for conflicts, backs up the
 //! file it replaces, and confirms the result.
 
+use std::time::Duration;
+
 use futures::{FutureExt, future::BoxFuture};
 use larder_client::access::with_copy_source;
 use larder_core::{
-    Attribute, Error, FileStatus, PosixMetadata, Result, TransferProgress, attribute::Carried,
+    Attribute, Error, FileStatus, PosixMetadata, Result, TransferProgress,
+    attribute::{Carried, StoreFamily},
     path::snapshot_folder,
 };
 use larder_protocol::wire::job::{JobCounters, SkipCriterion};
@@ -19,7 +22,7 @@ use crate::{
         metadata::permissions,
     },
     state::{
-        ledger::{VersionDigest, dated_digest, presumed_digest},
+        ledger::{VersionDigest, confirms, dated_digest, presumed_digest},
         rounds::FIRST,
     },
     task::{
@@ -33,6 +36,9 @@ use crate::{
         equality::{MatchResult, is_one_file},
     },
 };
+
+/// Listings have whole seconds, and the store's clock may differ from this node's.
+const MARKER_SETTLING_TIME: Duration = Duration::from_secs(2);
 
 /// The counters for one file and the digest to record in the ledger.
 pub(crate) type TransferOutcome = (JobCounters, Option<VersionDigest>);
@@ -69,21 +75,44 @@ impl Copier {
             return Box::pin(self.replace(transfer, existing.as_ref())).await;
         }
         let mut counters = count_same(from.status.length);
-        if self.match_policy.chosen != Some(SkipCriterion::Name) {
-            count_dropped(
-                &mut counters,
-                &Box::pin(self.prepare_directories(from, &from.key)).await?,
-            );
+        let checks_access = self.may_have_new_access(transfer);
+        if checks_access {
+            let lost = Box::pin(self.prepare_directories(transfer, &from.key)).await?;
+            count_dropped(&mut counters, &lost);
         }
         if self.task.options.is_dry_run {
             self.task.from.charge(&self.estimate_move(), &mut counters);
         }
+        // The job's own directory may have been left as it is, which each run has to report.
+        let is_checked_marker = checks_access
+            && from.is_marker()
+            && !from.key.is_empty()
+            && !self.task.options.is_dry_run;
         let known = existing.and_then(|to| match result {
+            MatchResult::Same if is_checked_marker => {
+                dated_digest(&from.status, &to.status.version)
+            }
             MatchResult::FoundSame => dated_digest(&from.status, &to.status.version),
             MatchResult::Presumed => presumed_digest(&from.status, &to.status.version),
             MatchResult::Same | MatchResult::Differs => None,
         });
-        Ok((counters, known))
+        Ok((counters, known.filter(|_| !self.is_fresh_marker(from))))
+    }
+
+    /// Returns whether the directories of an up-to-date file or marker have to be compared.
+    fn may_have_new_access(&self, transfer: Transfer<'_>) -> bool {
+        let Transfer { from, item, .. } = transfer;
+        match self.match_policy.chosen {
+            Some(SkipCriterion::Name) => false,
+            _ if !self.task.from.lists_all_markers() => true,
+            // Each marker has a step of its own, unless a filter excludes it.
+            _ if !from.is_marker() => self.task.has_filters(),
+            Some(SkipCriterion::Checksum) => true,
+            _ => {
+                let is_known = |to: &Entry| confirms(item.ledger_digest, &from.status, &to.status);
+                self.moves || !item.to.as_ref().is_some_and(is_known)
+            }
+        }
     }
 
     /// Copies a destination file to `--backup-dir`, if that is set.
@@ -153,10 +182,7 @@ impl Copier {
             self.back_up(existing).await?;
         }
         let parent = from.key.trim_end_matches('/').rfind('/').map_or("", |at| &from.key[..=at]);
-        let mut lost = match from.key.is_empty() {
-            true => Vec::new(),
-            false => Box::pin(self.prepare_directories(from, parent)).await?,
-        };
+        let mut lost = Box::pin(self.prepare_directories(transfer, parent)).await?;
         let carried = Mutex::default();
         let target =
             CopyTarget { location: to, key: &from.key, existing, carried: &carried, uploads };
@@ -179,13 +205,23 @@ impl Copier {
         self.confirm_visible(to, Entry { key: from.key.clone(), status: copy.clone() }, readiness)
             .await?;
         Box::pin(self.finish_restore(from, to)).await?;
-        lost.extend(Box::pin(self.prepare_directories(from, &from.key)).await?);
+        // Between object stores, the copy of a marker has its access already.
+        if to.is_directory() || self.carrier.route.from == StoreFamily::Directory {
+            lost.extend(Box::pin(self.prepare_directories(transfer, &from.key)).await?);
+        }
         let dropped = Box::pin(self.carrier.check(&from.key, carried)).await?;
         let mut counters = count_processed(copy.length);
         // A move counts what a file loses when it removes the source.
         lost.extend(dropped.into_iter().filter(|_| !self.moves));
         count_dropped(&mut counters, &lost);
-        Ok((counters, dated_digest(&source.status, &copy.version)))
+        let known = dated_digest(&source.status, &copy.version);
+        Ok((counters, known.filter(|_| !self.is_fresh_marker(&source))))
+    }
+
+    /// Returns whether a marker could still get another mode without getting another date. The
+    /// ledger must not vouch for it then.
+    fn is_fresh_marker(&self, source: &Entry) -> bool {
+        source.is_marker() && self.task.began.since(source.status.modified) < MARKER_SETTLING_TIME
     }
 
     /// Applies the source's permissions to a copy that replaced a local file. The write itself

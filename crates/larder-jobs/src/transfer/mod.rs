@@ -15,5 +15,6 @@ mod links;
 mod moves;
 mod multipart;
 mod multipart_etag;
+mod private_directories;
 pub(crate) mod restore;
 mod restore_links;

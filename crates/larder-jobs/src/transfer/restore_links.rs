@@ -90,7 +90,7 @@ impl Copier {
             self.back_up(replaced).await?;
         }
         if inside.is_some() {
-            self.prepare_directories(from, parent).await?;
+            self.prepare_directories(transfer, parent).await?;
         }
         // The files behind one link may all do this at once, so each uses a name of its own.
         let staged = format!("{parent}{}", scratch::name(&self.task.random));
