@@ -26,6 +26,31 @@ def mode(path):
     return stat.S_IMODE(path.stat().st_mode)
 
 
+def test_a_private_marker_goes_only_with_its_last_entry(places):
+    places.put({"source/other": "x"})
+    for top, command in {
+        "a": "rm -r /lake/a --exclude *.txt",
+        "b": "rm -r /lake/b --max-size 3",
+        "c": "mv -r /lake/c /lake/c2 --exclude *.txt",
+        "d": "sync /lake/source /lake/d --delete --max-delete 100% --exclude *.txt",
+    }.items():
+        make_home(places, top)
+        places.run(command)
+        assert places.objects(f"{top}/ana/") == {"": "", "a.txt": "secret"}, command
+        assert marker(places, f"{top}/ana/") == PRIVATE
+    assert places.run("rm -r /lake/a").startswith("2 files")
+    places.run("mv -r /lake/c /lake/c2")
+    places.run("sync /lake/source /lake/d --delete --max-delete 100%")
+    assert [places.objects(it) for it in ("a/", "c/", "d/ana/")] == [{}, {}, {}]
+
+
+def test_a_file_replaces_a_private_directory(places):
+    make_home(places, "to")
+    places.put({"from/ana": "file"})
+    places.run("sync /lake/from /lake/to --delete --max-delete 100%")
+    assert places.objects("to/") == {"": "", "ana": "file"}
+
+
 def test_the_copy_of_a_private_marker_is_private(places):
     make_home(places, "users")
     places.run("sync /lake/users /lake/some --include *.txt")

@@ -246,7 +246,8 @@ impl JobRunner {
     ) {
         // What an earlier attempt has removed is no longer listed.
         if is_retaken && range.round == FIRST && matches!(self.job.work, JobKind::Remove { .. }) {
-            range.counters.files += range.files.saturating_sub(range.counters.files_done());
+            let met = range.counters.files_done() + range.counters.deferred_files;
+            range.counters.files += range.files.saturating_sub(met);
             if range.counters.failed_files == 0 {
                 range.counters.bytes = range.bytes;
             }

@@ -17,7 +17,7 @@ use crate::{
     state::{
         ledger::LocationPair,
         range_table::{RangeTable, RoundTotals},
-        rounds::{COPY_DEFERRED, FIRST, REMOVE_SOURCES, SECOND},
+        rounds::{COPY_DEFERRED, FIRST, REMOVE_MARKERS, REMOVE_SOURCES, SECOND},
     },
     task::{
         context::JobContext,
@@ -120,6 +120,9 @@ impl FileWork for CopyWork {
             FIRST => self.copy(file, step).await,
             COPY_DEFERRED if step.item.to.is_none() => self.copy(file, step).await,
             REMOVE_SOURCES => self.remove_source(file, step).await,
+            REMOVE_MARKERS if self.spec.moves && file.is_marker() => {
+                self.remove_source(file, step).await
+            }
             _ => StepOutcome::default(),
         }
     }
@@ -136,7 +139,7 @@ impl FileWork for CopyWork {
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
         match round {
             SECOND => self.spec.removes_extra.is_some() && first.extra_files > 0,
-            COPY_DEFERRED => first.deferred_files > 0,
+            COPY_DEFERRED | REMOVE_MARKERS => first.deferred_files > 0,
             REMOVE_SOURCES => self.spec.moves && self.copier.has_late_rounds,
             _ => false,
         }
@@ -215,7 +218,7 @@ impl CopyWork {
 
     async fn remove_source(&self, from: &Entry, step: Step<'_>) -> StepOutcome {
         let Copier { task, to, .. } = &self.copier;
-        let remove = || Box::pin(self.copier.remove_moved(from, to, step.item));
+        let remove = || Box::pin(self.copier.remove_moved(from, to, step.item, step.round));
         match with_backoff(&task.clock, remove).await {
             Ok(counters) => StepOutcome::of(counters),
             Err(error) => StepOutcome::failed(JobError::new(task.from.name(&from.key), &error)),

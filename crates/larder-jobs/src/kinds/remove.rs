@@ -9,13 +9,14 @@ use larder_core::{FileStatus, RemovalCondition, Result};
 use larder_protocol::wire::job::JobCounters;
 
 use crate::{
-    kinds::kind::{FileWork, Kind, Properties, RetryScope, Work},
+    kinds::kind::{FileWork, Kind, Properties, RangeSource, RetryScope, Work},
     location::{
         directory::{Entry, concurrent_write_error},
         metadata::written_at,
     },
     retry::with_backoff,
     safety::nesting::{canonical_location, refuse_snapshot_folder},
+    state::rounds::{FIRST, REMOVE_DEFERRED},
     task::{
         context::JobContext,
         dry_run::RequestEstimate,
@@ -68,17 +69,50 @@ impl FileWork for Remover {
 
     async fn process(&self, file: &Entry, step: Step<'_>) -> StepOutcome {
         let task = &self.task;
-        let result = if task.options.is_dry_run {
-            let requests = 1 + u64::from(task.filters_by_metadata());
-            Ok(task.estimate(file, &RequestEstimate::cheap(requests)))
-        } else {
-            with_backoff(&task.clock, || self.remove(file)).await
-        };
-        task.conclude(file, step, result)
+        if step.round == REMOVE_DEFERRED && !file.is_marker() {
+            return StepOutcome::default();
+        }
+        let result = with_backoff(&task.clock, || async {
+            if let Some(counters) = self.hold_back_marker(file, step).await? {
+                Ok(counters)
+            } else if task.options.is_dry_run {
+                let requests = 1 + u64::from(task.filters_by_metadata());
+                Ok(task.estimate(file, &RequestEstimate::cheap(requests)))
+            } else {
+                self.remove(file).await
+            }
+        });
+        task.conclude(file, step, result.await)
+    }
+
+    fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
+        round == REMOVE_DEFERRED && first.deferred_files > 0
+    }
+
+    async fn begin_round(&self, round: u8) -> Result<RangeSource> {
+        Ok(if round == FIRST { RangeSource::Listing } else { RangeSource::FirstRound })
     }
 }
 
 impl Remover {
+    /// Returns what to count for a marker that has to stay, for now or for good.
+    async fn hold_back_marker(&self, file: &Entry, step: Step<'_>) -> Result<Option<JobCounters>> {
+        let task = &self.task;
+        let kept = || JobCounters { excluded_files: 1, ..JobCounters::default() };
+        if step.round == REMOVE_DEFERRED {
+            return Ok(task.has_remaining(&task.from, file).await?.then(kept));
+        }
+        let is_empty =
+            task.file_list.is_none() && step.item.conflict.is_source_directory == Some(false);
+        if is_empty || !task.is_guarding_marker(&task.from, file).await? {
+            Ok(None)
+        } else if task.options.is_dry_run {
+            Ok(task.has_unselected(&task.from, file).await?.then(kept))
+        } else {
+            Ok(Some(JobCounters { deferred_files: 1, ..JobCounters::default() }))
+        }
+    }
+
     async fn remove(&self, listed: &Entry) -> Result<JobCounters> {
         let key = &listed.key;
         let done = count_processed(listed.status.length);

@@ -14,10 +14,14 @@ pub(crate) const FIRST: u8 = 0;
 pub(crate) const SECOND: u8 = 1;
 /// The round that copies files deferred because of a name conflict.
 pub(crate) const COPY_DEFERRED: u8 = 2;
+/// The round in which `rm` removes the markers that it has deferred.
+pub(crate) const REMOVE_DEFERRED: u8 = COPY_DEFERRED;
 /// The round in which a move removes source files whose copies are listed at the destination.
 pub(crate) const REMOVE_SOURCES: u8 = 3;
 /// The round in which a load counts the data that is not cached.
 pub(crate) const COUNT_UNCACHED: u8 = 4;
+/// The round in which a move or `--delete` removes the markers that it has deferred.
+pub(crate) const REMOVE_MARKERS: u8 = COUNT_UNCACHED;
 /// Sentinel for "all rounds are done".
 pub(crate) const FINISHED: u8 = 5;
 
@@ -33,13 +37,18 @@ pub(crate) const ZONE_REVISION: u8 = 4;
 
 impl TrackedJob {
     /// Returns the round in progress, or [`FINISHED`]. `is_needed` selects the rounds after the
-    /// first, given the counters of the first.
+    /// first, given the counters of the first. For [`REMOVE_MARKERS`], the deferred files in those
+    /// are the markers that the rounds of removals have deferred.
     pub(crate) fn round(&self, is_needed: impl Fn(u8, &JobCounters) -> bool) -> u8 {
         if self.table.coverage(FIRST, true) != Coverage::End {
             return FIRST;
         }
-        let first = self.table.totals(FIRST).counters;
+        let mut first = self.table.totals(FIRST).counters;
         let is_open = |round: &u8| {
+            if *round == REMOVE_MARKERS {
+                let deferred = |round| self.table.totals(round).counters.deferred_files;
+                first.deferred_files = deferred(SECOND) + deferred(REMOVE_SOURCES);
+            }
             self.table.coverage(*round, true) != Coverage::End && is_needed(*round, &first)
         };
         (SECOND..FINISHED).find(is_open).unwrap_or(FINISHED)

@@ -6,6 +6,7 @@ pub(crate) mod dry_run;
 pub(crate) mod emptied;
 pub(crate) mod file_task;
 pub(crate) mod handle;
+mod markers;
 pub(crate) mod progress;
 pub(crate) mod step;
 pub(crate) mod throttle;

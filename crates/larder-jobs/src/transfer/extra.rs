@@ -9,7 +9,7 @@ use crate::{
     location::directory::{Entry, Location, concurrent_write_error},
     retry::with_backoff,
     select::filter::Selection,
-    state::rounds::{FIRST, SECOND},
+    state::rounds::{FIRST, REMOVE_MARKERS, SECOND},
     task::{
         dry_run::RequestEstimate,
         step::{StepOutcome, count_processed},
@@ -41,20 +41,34 @@ impl Copier {
         if round == FIRST {
             return StepOutcome::extra(to, extra);
         }
-        if round != SECOND || self.task.from.may_hide(&extra.key).await {
+        let removes =
+            round == SECOND || (round == REMOVE_MARKERS && self.removes_extra && extra.is_marker());
+        if !removes || self.task.from.may_hide(&extra.key).await {
             return StepOutcome::default();
         }
         let removed =
-            with_backoff(&self.task.clock, || Box::pin(self.remove_extra(to, extra))).await;
+            with_backoff(&self.task.clock, || Box::pin(self.remove_extra(to, extra, round))).await;
         removed.map_or_else(failed, StepOutcome::of)
     }
 
-    async fn remove_extra(&self, to: &Location, extra: &Entry) -> Result<JobCounters> {
+    async fn remove_extra(&self, to: &Location, extra: &Entry, round: u8) -> Result<JobCounters> {
         // Skip the concurrent-write check for directories: one that the job has just emptied is
         // listed as a recent marker.
         let is_directory = extra.is_marker() && to.is_directory();
         if !is_directory && self.task.is_recent(to, &extra.status) {
             return Err(concurrent_write_error(to, &extra.key));
+        }
+        if self.task.is_guarding_marker(to, extra).await? {
+            let stays = if round == REMOVE_MARKERS {
+                self.task.has_remaining(to, extra).await?
+            } else if self.has_late_rounds && !self.gives_way_to_file(extra).await? {
+                return Ok(JobCounters { deferred_files: 1, ..JobCounters::default() });
+            } else {
+                self.task.has_unselected(to, extra).await?
+            };
+            if stays {
+                return Ok(JobCounters::default());
+            }
         }
         let above = extra.key.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
         self.refuse_restore_through_link(to, above).await?;
@@ -72,6 +86,17 @@ impl Copier {
         to.remove_unchanged(extra).await?;
         self.task.remove_emptied(to, &extra.key, self.kept_directories()).await;
         Ok(counters)
+    }
+
+    /// Returns whether a file of the source replaces this directory or one above it. Its copy comes
+    /// before the round that removes markers.
+    async fn gives_way_to_file(&self, marker: &Entry) -> Result<bool> {
+        for (slash, _) in marker.key.match_indices('/').filter(|(slash, _)| *slash > 0) {
+            if self.task.from.stat(&marker.key[..slash]).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Looks up an extra file in the source, if the source's listings may omit files. MinIO omits

@@ -20,7 +20,7 @@ use crate::{
         merge::MergedEntry,
     },
     select::filter::Selection,
-    state::ledger::confirms,
+    state::{ledger::confirms, rounds::REMOVE_SOURCES},
     transfer::{
         attributes::Comparison,
         compare::compare,
@@ -34,7 +34,7 @@ use crate::{
 impl Copier {
     /// Copies a file. A move without a separate removal round also removes the source immediately.
     pub(crate) async fn copy_or_move(&self, transfer: Transfer<'_>) -> Result<TransferOutcome> {
-        let Transfer { from, to, item, .. } = transfer;
+        let Transfer { from, to, item, round, .. } = transfer;
         let (mut counters, known) = self.transfer(transfer).await?;
         if self.moves && !self.has_late_rounds && !self.task.options.is_dry_run {
             let item = MergedEntry {
@@ -44,7 +44,8 @@ impl Copier {
             };
             let source = self.task.from.keeping_links().stat(&from.key).await?;
             counters.add(
-                &Box::pin(self.remove_moved(source.as_ref().unwrap_or(from), to, &item)).await?,
+                &Box::pin(self.remove_moved(source.as_ref().unwrap_or(from), to, &item, round))
+                    .await?,
             );
         }
         Ok((counters, known))
@@ -56,6 +57,7 @@ impl Copier {
         from: &Entry,
         to: &Location,
         item: &MergedEntry,
+        round: u8,
     ) -> Result<JobCounters> {
         let source = self.task.from.keeping_links();
         let is_copied =
@@ -73,6 +75,13 @@ impl Copier {
         }
         self.overlap.ensure_distinct().await?;
         if let Some(now) = source.stat_unchanged(from).await? {
+            if self.task.is_guarding_marker(&source, &now).await? {
+                if round == REMOVE_SOURCES {
+                    return Ok(JobCounters { deferred_files: 1, ..counters });
+                } else if self.task.has_remaining(&source, &now).await? {
+                    return Ok(counters);
+                }
+            }
             let lost = Box::pin(self.lost_attributes(&now, item.to.as_ref())).await;
             count_dropped(&mut counters, &lost.map_err(kept)?);
             let copied = Validator::new(now.status.version.clone(), None);
