@@ -12,7 +12,7 @@ use larder_core::{
 use larder_ufs::mount::MountedStore;
 use quick_cache::sync::Cache;
 
-use crate::{link::RecordedLink, manifest::ManifestEntry};
+use crate::{link::RecordedLink, manifest::ManifestEntry, parents};
 
 /// Maximum number of directories whose attributes are remembered.
 const DIRECTORIES_MAX: usize = 1_024;
@@ -21,16 +21,31 @@ pub(crate) struct AttributeRecorder<'a> {
     store: &'a MountedStore,
     /// The prefix under which the store has the files.
     root: &'a str,
+    /// The snapshot's directory, or `None` if the store keeps no modes of directories.
+    path: Option<&'a str>,
     /// An object's ACL costs a request even if it is private, so only `--keep` records it.
     records_acl: bool,
     directories: Cache<String, Attributes>,
+    private_parents: Cache<String, Vec<(String, String)>>,
     parent_links: Cache<String, Option<RecordedLink>>,
 }
 
 impl<'a> AttributeRecorder<'a> {
-    pub(crate) fn new(store: &'a MountedStore, root: &'a str, records_acl: bool) -> Self {
-        let directories = Cache::new(DIRECTORIES_MAX);
-        Self { store, root, records_acl, directories, parent_links: Cache::new(DIRECTORIES_MAX) }
+    pub(crate) fn new(
+        store: &'a MountedStore,
+        root: &'a str,
+        path: Option<&'a str>,
+        records_acl: bool,
+    ) -> Self {
+        Self {
+            store,
+            root,
+            path,
+            records_acl,
+            directories: Cache::new(DIRECTORIES_MAX),
+            private_parents: Cache::new(DIRECTORIES_MAX),
+            parent_links: Cache::new(DIRECTORIES_MAX),
+        }
     }
 
     pub(crate) async fn complete(&self, entry: &mut ManifestEntry) -> Result<()> {
@@ -50,6 +65,7 @@ impl<'a> AttributeRecorder<'a> {
                 .passed_on
                 .extend(parent.passed_on.into_iter().map(|(field, value)| (name(field), value)));
         }
+        attributes.passed_on.extend(self.private_parents(key).await?);
         if self.store.is_directory()
             && let Some(link) = self.first_link(key).await?
         {
@@ -57,6 +73,21 @@ impl<'a> AttributeRecorder<'a> {
         }
         entry.status.attributes = Some(attributes);
         Ok(())
+    }
+
+    /// Returns the fields that record the private parents of `key` which have no entry.
+    async fn private_parents(&self, key: &str) -> Result<Vec<(String, String)>> {
+        let mut fields = Vec::new();
+        let Some(path) = self.path else { return Ok(fields) };
+        let lists_markers = !self.store.is_directory() && !self.store.has_unlisted_markers();
+        let ends = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
+        let unlisted = ends.take_while(|end| !lists_markers || *end < path.len().max(1));
+        for (depth, end) in unlisted.enumerate() {
+            let parent = format!("{}{}", self.root, &key[..end]);
+            let record = parents::record(self.store, &parent, depth);
+            fields.extend(self.private_parents.get_or_insert_async(&parent, record).await?);
+        }
+        Ok(fields)
     }
 
     async fn first_link(&self, key: &str) -> Result<Option<RecordedLink>> {

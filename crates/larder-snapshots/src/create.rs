@@ -272,8 +272,13 @@ impl SnapshotBuilder<'_> {
             self.makes_copies().then(|| CopyKeeper::new(self.snapshot_store, path.clone()));
         let files =
             index.info.at.map_or_else(|| self.list(&own, path), |at| self.list_at(path, at));
-        let recorder =
-            AttributeRecorder::new(&self.snapshot_store.mounted, &own, self.makes_copies());
+        let has_modes = matches!(self.kind, StoreKind::Objects | StoreKind::Directory);
+        let recorder = AttributeRecorder::new(
+            &self.snapshot_store.mounted,
+            &own,
+            has_modes.then_some(path.as_str()),
+            self.makes_copies(),
+        );
         let entries = files.map_ok(|it| self.complete(it, &own, keeper.as_ref(), &recorder));
         let mut blocks = entries.try_buffered(CONCURRENCY).try_chunks(BLOCK).boxed();
         let mut changed = BTreeSet::new();

@@ -18,6 +18,7 @@ mod keep;
 mod lease;
 mod link;
 mod manifest;
+mod parents;
 mod pinned_id;
 mod purge;
 mod relocated;

@@ -18,6 +18,7 @@ use tokio::sync::OnceCell;
 
 use crate::{
     manifest::{Manifest, ManifestEntry},
+    parents,
     pinned_id::PinnedManifestId,
     relocated::VerificationCache,
 };
@@ -62,7 +63,12 @@ impl SnapshotView {
     }
 
     async fn entry(&self, key: &Key) -> Result<ManifestEntry> {
-        let entry = self.manifest().await?.get(&*self.store, key).await?;
+        let manifest = self.manifest().await?;
+        let mut entry = manifest.get(&*self.store, key).await?;
+        if let (None, Some(directory)) = (&entry, parents::directory_of(key)) {
+            let first = manifest.entries_from(&*self.store, directory).try_next().await?;
+            entry = first.and_then(|below| parents::recorded_marker(key, &below));
+        }
         entry.ok_or_else(|| {
             Error::not_found(format!("{key} does not exist in snapshot {}", self.name))
         })
