@@ -100,3 +100,10 @@ def test_ordinary_directories_cost_a_repeated_sync_no_lookup(places):
     places.run("sync /lake/from/ /lake/to/")
     second = places.proxy.log.read_text().removeprefix(first)
     assert "from/b/file" in first and "from/a/" not in second and "from/b/" not in second
+
+
+def test_put_keeps_the_mode_of_a_file(places):
+    plant(places.here, {"key": "secret"})
+    (places.here / "key").chmod(0o600)
+    places.run(f"put {places.here}/key /lake/key"), places.run(f"put {places.here}/key /disk/key")
+    assert marker(places, "key") == {"mode": "0100600"} and mode(places.disk / "key") == 0o600

@@ -17,20 +17,43 @@ use larder_client::{
 };
 use larder_control::{CopyBody, CopyResponse, PathBody};
 use larder_core::{
-    Attributes, Error, FileStatus, Path, StoreKind, TransferProgress, link::EntryOperation,
-    optional,
+    Attributes, Error, FileStatus, Path, PosixMetadata, StoreKind, TransferProgress,
+    link::EntryOperation, optional,
 };
 use parking_lot::Mutex;
+use serde::Deserialize;
 
 use super::transfers::{self, Transfers};
 use crate::{
     HttpContext,
-    extract::{Call, JsonBody, PathParam},
+    extract::{Call, JsonBody, Params},
     problem::JsonReply,
 };
 
 /// How long to drain the remaining request body after a write has failed.
 const BODY_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The query of `PUT /v1/file`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WriteQuery {
+    path: String,
+    /// The file's permissions, in octal.
+    mode: Option<String>,
+}
+
+impl WriteQuery {
+    fn attributes(&self) -> Result<Attributes, Error> {
+        let parse = |text| {
+            let mode = u16::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+            mode.ok_or_else(|| Error::invalid("invalid mode; give it in octal, such as 600"))
+        };
+        let permissions = self.mode.as_deref().map(parse).transpose()?;
+        let mut attributes = Attributes::default();
+        PosixMetadata { permissions, modified: None }.apply_to(&mut attributes);
+        Ok(attributes)
+    }
+}
 
 pub(super) fn router() -> Router<HttpContext> {
     Router::new()
@@ -46,9 +69,11 @@ pub(super) fn router() -> Router<HttpContext> {
 async fn write(
     call: Call,
     Extension(transfers): Extension<Transfers>,
-    PathParam(path): PathParam,
+    Params(query): Params<WriteQuery>,
     incoming: Request,
 ) -> JsonReply<FileStatus> {
+    let path: Path = query.path.parse()?;
+    let attributes = query.attributes()?;
     let length = incoming.headers().get(CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
     let length =
@@ -66,7 +91,6 @@ async fn write(
         let record = TransferProgress::current().chunk_recorder(0);
         let body = rest().inspect_ok(record).boxed();
         let path = path.clone();
-        let attributes = Attributes::default();
         let request =
             WriteRequest { path, length, body, attributes, only_if: None, is_bulk: false };
         call.context.filesystem.write(&Grant::deferred(call.caller), request).await

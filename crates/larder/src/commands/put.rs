@@ -40,6 +40,9 @@ use crate::{
 /// paths.
 const LINKS_MAX: usize = 8;
 
+/// The permissions of a file whose store records none.
+const DEFAULT_MODE: u32 = 0o644;
+
 /// Explains which directory uploads accept job options.
 const REQUIRES_SERVER_ACCESS: &str =
     "apply only to directories that the server can access while running as the same user";
@@ -64,6 +67,9 @@ struct Ancestor {
     inode: u64,
     /// How many directories in the chain were entered through a symbolic link.
     links: usize,
+    /// The permissions of those who can enter the whole chain. An upload by this command writes no
+    /// directories, so the modes of the files must keep the others out.
+    mode_mask: u32,
     parent: Option<Arc<Self>>,
 }
 
@@ -170,8 +176,12 @@ const RETRIES: RetryPolicy = RetryPolicy::THROTTLED_WRITE.only_if(Error::is_tran
 async fn write(state: &Directory, upload: &Upload, bar: ProgressBar) -> CliResult<u64> {
     let clock = Clock::system();
     let mut backoff = RETRIES.backoff();
-    let query = [("path", upload.to.as_str())];
     let mut file = open(upload).await?;
+    let metadata = file.get_ref().metadata().await.map_err(|it| unreadable(&upload.from, &it))?;
+    let mode = metadata.mode() & upload.parent.as_ref().map_or(0o777, |it| it.mode_mask);
+    let octal = format!("{mode:o}");
+    let mut query = vec![("path", upload.to.as_str())];
+    query.extend((mode != DEFAULT_MODE).then_some(("mode", octal.as_str())));
     let mut bar = TransferBar::new(state, &upload.to, bar, file.limit());
     loop {
         let length = file.limit();
@@ -266,7 +276,10 @@ impl UploadWalker {
         if links > LINKS_MAX {
             return Err(refused("is reached through too many symbolic links"));
         }
-        let parent = Some(Arc::new(Ancestor { device, inode, links, parent: parent.clone() }));
+        let mode_mask = parent.as_ref().map_or(0o777, |parent| parent.mode_mask)
+            & (0o700 | ((metadata.mode() & 0o011) * 0o7));
+        let ancestor = Ancestor { device, inode, links, mode_mask, parent: parent.clone() };
+        let parent = Some(Arc::new(ancestor));
         let failed = |error: std::io::Error| unreadable(from, &error);
         let to = to.trim_end_matches('/');
         for entry in std::fs::read_dir(from).map_err(failed)? {
