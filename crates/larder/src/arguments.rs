@@ -141,7 +141,7 @@ pub(crate) enum Command {
     Jobs(Jobs),
     /// Evict a file or directory from the cache.
     ///
-    /// Files in the store are not affected. A directory with pinned files needs --unpin.
+    /// Files in the store are not affected. Pinned files need --unpin.
     Free(Free),
     /// List, add, drain or resume cache directories.
     #[command(subcommand)]
@@ -432,7 +432,7 @@ pub(crate) struct Free {
     #[arg(long, short)]
     pub(crate) recursive: bool,
     /// Evict pinned files too, and release the pins at and below PATH.
-    #[arg(long, requires = "recursive")]
+    #[arg(long)]
     pub(crate) unpin: bool,
     /// Start the job and return immediately; track it with `larder jobs`.
     #[arg(long)]

@@ -170,3 +170,10 @@ def test_verify_passes_a_file_without_a_checksum_only_on_request(node, minio):
     assert "/lake/train/parts: the store has no checksum" in refusal(node, "verify", "/lake/train")
     assert lines(node, "jobs")[-1]["outcome"] == "failed"
     assert "2 files, 8 B verified (1 other" in node.cli("verify", "/lake/train", "--allow-unchecked").stderr
+
+
+def test_free_spares_a_pinned_file(node):
+    node.cli("load", "/lake/train", "--pin")
+    assert "has pinned files: /lake/train;" in refusal(node, "free", "/lake/train/a")
+    assert is_warm(node, "/lake/train")
+    assert lines(node, "free", "--unpin", "/lake/train/a")[0]["files"] == 1 and pins(node) == ["/lake/train"]

@@ -149,13 +149,14 @@ fn to_load_line(report: JobReport) -> LoadLine {
     }
 }
 
-/// Evicts a file or a directory from the cache, and replies when that is complete. A directory is
-/// evicted by a job.
+/// Evicts a file or a directory from the cache, and replies when that is complete. A directory or
+/// a pinned file is left to a job.
 pub(crate) async fn free(call: Call, JsonBody(body): JsonBody<FreeBody>) -> JsonReply<FreeReply> {
     let FreeBody { path, recursive, unpin } = body;
     // Require a `/mount/key` path. Other jobs also accept `file://` URIs, but eviction does not.
     let parsed: Path = path.parse()?;
-    if !recursive && !unpin {
+    let covers = |pin: &str| pin.parse::<Path>().is_ok_and(|pin| pin.covers(&parsed));
+    if !recursive && !unpin && !call.context.jobs.pins().iter().any(|pin| covers(&pin.path)) {
         let request = FreeRequest { path: parsed, recursive };
         return Ok(Json(call.context.filesystem.free(&call.caller, request).await?));
     }

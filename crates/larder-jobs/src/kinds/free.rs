@@ -2,7 +2,7 @@
 //! `larder free`: evicts a file or a directory from the caches of all nodes. The worker does the
 //! eviction and notifies its peers. Each peer that does not confirm is a failure of the job.
 //!
-//! Somebody else may rely on a pin, so a directory with pinned files is evicted only on request.
+//! Somebody else may rely on a pin, so pinned files are evicted only on request.
 
 use larder_async_trait::async_trait;
 use larder_client::message::{FreeReply, FreeRequest};
@@ -35,16 +35,18 @@ pub fn free_reply(report: JobReport) -> FreeReply {
 }
 
 impl Free {
-    /// Rejects the eviction of a directory that has pinned files, unless that was requested.
+    /// Returns whether `pin` is at or below `path`, as far as the job evicts that.
+    fn contains(&self, path: &Path, pin: &Path) -> bool {
+        if self.recursive { is_within(pin, path) } else { pin == path }
+    }
+
+    /// Rejects the eviction of pinned files, unless that was requested.
     fn check_pins(&self, context: &JobContext) -> Result<()> {
-        if self.unpin && !self.recursive {
-            return Err(Error::invalid("--unpin only applies with --recursive"));
-        }
-        if self.unpin || !self.recursive {
+        if self.unpin {
             return Ok(());
         }
         let path: Path = self.path.parse()?;
-        let overlaps = |pin: Path| is_within(&pin, &path) || is_within(&path, &pin);
+        let overlaps = |pin: Path| self.contains(&path, &pin) || is_within(&path, &pin);
         let mut pins: Vec<_> = context.pins.list().into_iter().map(|(pin, _)| pin.path).collect();
         pins.retain(|pin| pin.parse().is_ok_and(overlaps));
         if pins.is_empty() {
@@ -100,7 +102,7 @@ impl Operation for Free {
         // A job that is resumed may find pins that were made after its start.
         self.check_pins(context)?;
         if self.unpin {
-            context.pins.release(|pin| is_within(pin, &request.path)).await?;
+            context.pins.release(|pin| self.contains(&request.path, pin)).await?;
         }
         let FreeReply { files, bytes, unconfirmed } = tokio::select! {
             freed = context.filesystem.free(&grant, request) => freed?,
