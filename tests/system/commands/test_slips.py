@@ -177,3 +177,8 @@ def test_free_spares_a_pinned_file(node):
     assert "has pinned files: /lake/train;" in refusal(node, "free", "/lake/train/a")
     assert is_warm(node, "/lake/train")
     assert lines(node, "free", "--unpin", "/lake/train/a")[0]["files"] == 1 and pins(node) == ["/lake/train"]
+
+
+def test_a_verify_that_checks_no_file_fails(node):
+    for paths in [["/lake/train", "/lake/train-v2"], ["/lake/train"]]:
+        assert "nothing was verified" in refusal(node, "verify", *paths, "--include", "*.parquet")

@@ -341,6 +341,13 @@ pub(super) fn report_outcome(last: &JobReport, missing: &str, format: Format) ->
     }
     match (counters.failed_files, last.state) {
         (0, JobState::Stopped) => Err(CliError::failed("the job was stopped")),
+        (0, _)
+            if counters.files + counters.same_files == 0
+                && matches!(last.job.work, JobKind::Verify(_) | JobKind::Scan { .. }) =>
+        {
+            let message = "nothing was verified, because the filters select no file; change them";
+            Err(CliError::new(Exit::NotFound, message))
+        }
         (0, _) if counters.not_kept_bytes > 0 && matches!(last.job.work, JobKind::Load { .. }) => {
             let bytes = HumanBytes(counters.not_kept_bytes);
             output::warning(format!(
