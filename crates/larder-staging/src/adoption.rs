@@ -14,7 +14,6 @@ use tokio::sync::Semaphore;
 
 use crate::{
     change_set::ChangeSet,
-    claim::ClaimState,
     draft::{ChangeCounter, DataSource, Draft, DraftState, OpenMode, StatFields, StoredFile},
     drafts::Drafts,
     journal_field,
@@ -23,14 +22,15 @@ use crate::{
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging, read_record},
+    upload_target::{NameRule, TargetEvent, TargetRecord},
 };
 
-/// A draft's state as the journal holds it. The fields are those of [`DraftState`] and of its
-/// [`PhaseRecord`].
+/// A draft's state as the journal holds it. The fields are those of [`DraftState`], of its
+/// [`PhaseRecord`] and of its [`TargetRecord`].
 #[derive(Debug)]
 struct DraftSnapshot {
     number: u64,
-    claim: ClaimState,
+    name: NameRule,
     path: Path,
     location: Option<String>,
     /// The name of the data file in the staging directory.
@@ -95,7 +95,7 @@ impl JournalField for Additions {
 }
 
 journal_field!(struct DraftSnapshot {
-    number, claim, path, staged, stat, attributes, stored, replaces, attempt, bytes, metadata,
+    number, name, path, staged, stat, attributes, stored, replaces, attempt, bytes, metadata,
     recorded, rewrite, abandoned, user, since, is_linked, is_retired, is_reserved,
     is_stored_uncertain, is_being_created, location, additions,
 });
@@ -112,16 +112,6 @@ journal_field!(
         Unknown = 0,
         Part = 1,
         Whole = 2,
-    }
-);
-journal_field!(
-    enum ClaimState {
-        Overwrite = 0,
-        Exclusive = 1,
-        RandomName = 2,
-        OpenOrCreate = 3,
-        Lost = 4,
-        LostEmpty = 5,
     }
 );
 
@@ -150,8 +140,9 @@ impl DerefMut for StateGuard<'_> {
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
         let Self { draft, state, is_changed } = self;
-        let DraftState { creation, path, stored, phase, .. } = &mut **state;
-        creation.take_if(|it| it.path != *path || stored.is_some() || !phase.is_linked());
+        let DraftState { name_claim, path, target, phase, .. } = &mut **state;
+        name_claim
+            .take_if(|it| it.path != *path || target.stored().is_some() || !phase.is_linked());
         draft.leave_queue_if_done(state);
         if *is_changed && state.slot.is_some() {
             let encode = |out: &mut Vec<u8>| draft.snapshot(state).encode(out);
@@ -175,18 +166,22 @@ impl Drafts {
         let source = self.staging.restore_source(&mut it, read_permits)?;
         let mut draft = Draft::new(&self.staging, it.path, source, it.stat, it.attributes);
         (draft.id, draft.number, draft.location) = (record.key, it.number, it.location);
-        draft.claim.set(it.claim);
         let mut state = draft.lock();
-        (state.stored, state.replaces, state.user) = (it.stored, it.replaces, it.user);
+        state.user = it.user;
         (state.bytes, state.metadata, state.rewrite) = (it.bytes, it.metadata, it.rewrite);
         let DraftSnapshot { abandoned, is_linked, is_retired, is_being_created, .. } = it;
         let is_displaced = it.additions.is_displaced;
         state.phase =
             PhaseRecord { abandoned, is_linked, is_retired, is_being_created, is_displaced }.into();
-        (state.refusal, state.is_late) = (it.additions.refusal, it.additions.is_late);
+        state.refusal = it.additions.refusal;
         // If in doubt, an upload is an edit: it then fails rather than replace another's version.
-        state.is_overwrite =
-            state.stored.is_none() || state.is_truncated() != it.additions.is_exception;
+        let began_empty = it.stored.is_none() || state.is_truncated() != it.additions.is_exception;
+        let DraftSnapshot { name, stored, replaces, attempt, is_stored_uncertain, .. } = it;
+        let is_in_doubt = is_stored_uncertain;
+        let is_late = it.additions.is_late;
+        state.target =
+            TargetRecord { name, stored, replaces, attempt, is_in_doubt, is_late, began_empty }
+                .into();
         if !it.bytes.are_saved() {
             let tail = state.base_length()..it.stat.length;
             state.edits.unsaved = ChangeSet::from_journal(it.additions.mergeable, tail);
@@ -194,12 +189,11 @@ impl Drafts {
             state.edits.edited = it.bytes.made;
             state.edits.appended = it.bytes.made;
             state.edits.emptied =
-                if state.is_overwrite && state.is_truncated() { it.bytes.made } else { 0 };
+                if began_empty && state.is_truncated() { it.bytes.made } else { 0 };
         }
         (state.edits.inherited, state.edits.inherited_length) = (it.bytes.made, it.stat.length);
         (state.recorded, state.progress.since) = (it.recorded, it.since);
-        state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
-        (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));
+        state.slot = Some(record.slot);
         if let (DataSource::Staged(staged), Some(Completeness::Whole)) =
             (&state.source, it.recorded)
             && let Some(place) = read_record(&staged.path).and_then(|it| it.queued)
@@ -258,20 +252,21 @@ impl Draft {
     /// Returns the path and the stored version that took the place of a retired draft.
     pub fn retired_version(&self) -> Option<(Path, FileStatus)> {
         let state = self.lock();
-        let status = state.stored.clone().filter(|_| state.phase == Phase::Stored)?;
+        let status = state.target.stored().filter(|_| state.phase == Phase::Stored)?.clone();
         Some((state.path.clone(), status))
     }
 
     /// If the previous process was saving this draft, checks whether the store has received it. If
     /// so, that object is the version that the next save replaces.
     pub(crate) async fn resolve_inherited_attempt(&self) {
-        let Some(attempt) = self.lock().inherited_attempt else { return };
+        let Some(attempt) = self.lock().target.inherited_attempt() else { return };
         let Ok(found) = self.find_upload(&self.path(), attempt).await else { return };
         let mut state = self.lock();
-        if state.inherited_attempt.take().is_some() && found.is_some() {
-            state.stored = found;
-            self.confirm_claim(&mut state);
+        if state.target.inherited_attempt().is_some() && found.is_some() {
+            state.target.apply(TargetEvent::Named);
+            state.target.apply(TargetEvent::Followed(found));
         }
+        state.target.apply(TargetEvent::InheritedChecked);
     }
 
     /// If only a copy with new permissions or times has an unknown outcome, finds that out. The
@@ -279,25 +274,31 @@ impl Draft {
     pub async fn resolve_metadata_attempt(&self) {
         let attempt = {
             let state = self.lock();
-            let is_due = state.is_stored_uncertain && state.bytes.are_saved();
-            state.attempt.or(state.inherited_attempt).filter(|_| is_due)
+            let is_due = state.target.is_in_doubt() && state.bytes.are_saved();
+            state.target.attempt().filter(|_| is_due)
         };
         let Some(attempt) = attempt else { return };
         let Ok(found) = self.find_upload(&self.path(), attempt).await else { return };
         let mut state = self.lock();
-        (state.stored, state.is_stored_uncertain) = (found.or(state.stored.take()), false);
+        if found.is_some() {
+            state.target.apply(TargetEvent::Followed(found));
+        }
+        state.target.apply(TargetEvent::DoubtResolved);
     }
 
     fn snapshot(&self, state: &DraftState) -> DraftSnapshot {
         let PhaseRecord { abandoned, is_linked, is_retired, is_being_created, is_displaced } =
             state.phase.into();
-        // Of the uploads whose outcome is unknown, the record has only one.
-        let attempt = state.inherited_attempt.or(state.attempt);
+        let TargetRecord { name, stored, replaces, attempt, is_in_doubt, is_late, began_empty } =
+            (&state.target).into();
+        let is_exception = stored.is_some()
+            && (state.writers > 0 || !state.bytes.are_saved())
+            && state.is_truncated() != began_empty;
         let is_recorded = |length: &u64| attempt.is_some_and(|sent| sent.length == *length);
         let is_mergeable = self.may_merge(state) && state.edits.doubts.iter().all(is_recorded);
         DraftSnapshot {
             number: self.number,
-            claim: self.claim.get(),
+            name,
             path: state.path.clone(),
             location: self.location.clone(),
             staged: match &state.source {
@@ -306,8 +307,8 @@ impl Draft {
             },
             stat: state.stat,
             attributes: state.attributes.clone(),
-            stored: state.stored.clone(),
-            replaces: state.replaces.clone(),
+            stored,
+            replaces,
             attempt,
             bytes: state.bytes,
             metadata: state.metadata,
@@ -319,15 +320,13 @@ impl Draft {
             is_linked,
             is_retired,
             is_reserved: false,
-            is_stored_uncertain: state.is_stored_uncertain,
+            is_stored_uncertain: is_in_doubt,
             is_being_created,
             additions: Additions {
                 refusal: state.refusal,
-                is_late: state.is_late,
+                is_late,
                 is_displaced,
-                is_exception: state.stored.is_some()
-                    && (state.writers > 0 || !state.bytes.are_saved())
-                    && state.is_truncated() != state.is_overwrite,
+                is_exception,
                 mergeable: is_mergeable.then(|| state.edits.unsaved.to_journal()).flatten(),
             },
         }
@@ -377,7 +376,8 @@ impl Staging {
             return Ok(DataSource::Stored(Arc::new(StoredFile { handle, read_permits })));
         }
         // Writes to the lost file must fail, or they would be lost too.
-        (draft.is_linked, draft.claim) = (false, ClaimState::Lost);
+        draft.is_linked = false;
+        draft.name = NameRule::Taken;
         self.lost_file().map(DataSource::Staged)
     }
 

@@ -20,7 +20,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::{
     adoption::StateGuard,
     change_set::EditKind,
-    claim::{Claim, ClaimState, CreationClaim},
+    creation::NameClaim,
     lineage::EditLog,
     mount_journal::Slot,
     phase::{Event, Phase},
@@ -29,6 +29,7 @@ use crate::{
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging},
     streaming::{LastWrite, Streaming},
+    upload_target::{Creation, NewName, TargetEvent, UploadTarget},
     write_back::QueuedClose,
     writer::user_of,
 };
@@ -44,8 +45,6 @@ pub struct Draft {
     pub(crate) staging: Arc<Staging>,
     /// The id of the store location that the draft was written for. No other store receives it.
     pub(crate) location: Option<String>,
-    /// The draft's claim to its name in the store.
-    pub claim: Claim,
     state: Mutex<DraftState>,
     /// Serializes long operations: copy, upload, rename and remove.
     pub operation_lock: tokio::sync::Mutex<()>,
@@ -125,20 +124,14 @@ pub(crate) struct MergedAccess {
 #[derive(Debug)]
 pub(crate) struct DraftState {
     pub(crate) path: Path,
-    pub(crate) creation: Option<CreationClaim>,
+    pub(crate) name_claim: Option<NameClaim>,
     pub(crate) phase: Phase,
     pub(crate) source: DataSource,
     pub(crate) stat: StatFields,
     /// The other attributes stored with the object.
     pub(crate) attributes: Attributes,
-    /// The version that the store has at `path`.
-    pub(crate) stored: Option<FileStatus>,
+    pub(crate) target: UploadTarget,
     pub(crate) merged_access: Option<MergedAccess>,
-    /// Whether the store may have an object other than `stored` at `path`. This is the case after
-    /// an upload with an unknown outcome, or after this draft was renamed over a file.
-    pub(crate) is_stored_uncertain: bool,
-    /// The version of the file that this draft was renamed over.
-    pub(crate) replaces: Option<Version>,
     /// The number of uploads started.
     pub(crate) uploads: u64,
     pub(crate) bytes: ChangeCounter,
@@ -156,10 +149,6 @@ pub(crate) struct DraftState {
     pub(crate) edits: EditLog,
     /// Why a change was refused; see [`crate::incomplete`].
     pub(crate) refusal: Option<WriteRefusal>,
-    /// Whether an upload may replace only the version it is based on; see [`crate::late`].
-    pub(crate) is_late: bool,
-    /// Whether its writer began with an empty file, so that its uploads are not edits.
-    pub(crate) is_overwrite: bool,
     /// The uid of the last user who modified the draft; see [`crate::writer`].
     pub(crate) user: Option<u32>,
     pub(crate) opens: u32,
@@ -167,16 +156,13 @@ pub(crate) struct DraftState {
     pub(crate) is_saving_in_background: bool,
     /// Its entries in the upload queue; see [`crate::write_back`].
     pub(crate) queued: Vec<QueuedClose>,
-    /// What the last save sent to the store, unless it is known to have succeeded.
-    pub(crate) attempt: Option<StatFields>,
-    /// The `attempt` of a previous process, until the store has been asked about it.
-    pub(crate) inherited_attempt: Option<StatFields>,
     /// The draft's record in the mount journal; `None` until it is in the table of drafts.
     pub(crate) slot: Option<Slot>,
 }
 
 impl Draft {
-    /// Creates a draft for a new, empty file that does not exist in the store.
+    /// Creates a draft for a new, empty file that does not exist in the store. Without a
+    /// `creation`, it replaces a file that appears there.
     ///
     /// Fails if the file cannot be created on the staging disk.
     pub fn create(
@@ -184,6 +170,7 @@ impl Draft {
         writer: &Grant,
         path: Path,
         stat: StatFields,
+        creation: Option<Creation>,
     ) -> Result<Self> {
         let staged = Arc::new(staging.create()?);
         let source = DataSource::Staged(Arc::clone(&staged));
@@ -194,7 +181,7 @@ impl Draft {
         let draft = Self::new(staging, path, source, stat, attributes);
         let mut state = draft.lock();
         (state.bytes.made, state.user, state.phase) = (1, user_of(writer), Phase::Creating);
-        state.is_overwrite = true;
+        state.target = UploadTarget::new(creation);
         if let Err(error) = draft.prepare_write(&mut state, EditKind::Write, 0..0) {
             staged.remove();
             return Err(error);
@@ -218,7 +205,8 @@ impl Draft {
         let mut draft = Self::new(staging, path, source, stat, attributes);
         draft.number = number;
         let mut state = draft.lock();
-        (state.stored, state.opens) = (Some(status), 1);
+        state.target = UploadTarget::of_edit(status);
+        state.opens = 1;
         drop(state);
         draft
     }
@@ -234,15 +222,13 @@ impl Draft {
         let state = DraftState {
             edits: staging.edit_log(&path),
             path,
-            creation: None,
+            name_claim: None,
             phase: Phase::Linked,
             source,
             stat,
             attributes,
-            stored: None,
+            target: UploadTarget::default(),
             merged_access: None,
-            is_stored_uncertain: false,
-            replaces: None,
             uploads: 0,
             bytes: ChangeCounter::default(),
             metadata: ChangeCounter::default(),
@@ -253,15 +239,11 @@ impl Draft {
             progress: UploadProgress::since(staging.now()),
             rewrite: RewriteMarks::default(),
             refusal: None,
-            is_late: false,
-            is_overwrite: false,
             user: None,
             opens: 0,
             writers: 0,
             is_saving_in_background: false,
             queued: Vec::new(),
-            attempt: None,
-            inherited_attempt: None,
             slot: None,
         };
         Self {
@@ -269,7 +251,6 @@ impl Draft {
             id: staging.number(),
             staging: Arc::clone(staging),
             location,
-            claim: Default::default(),
             state: Mutex::new(state),
             operation_lock: tokio::sync::Mutex::default(),
             upload_advanced: Notify::new(),
@@ -312,20 +293,19 @@ impl Draft {
 
     /// Returns the last known version in the store at the draft's path.
     pub fn stored(&self) -> Option<Version> {
-        self.lock().stored.as_ref().map(|status| status.version.clone())
+        self.lock().target.stored().map(|status| status.version.clone())
     }
 
     /// Returns the stored version if it has the draft's bytes.
     pub fn saved_version(&self) -> Option<FileStatus> {
         let state = self.lock();
-        let is_saved = state.bytes.are_saved() && !state.is_stored_uncertain;
-        is_saved.then(|| state.stored.clone()).flatten()
+        let is_saved = state.bytes.are_saved() && !state.target.is_in_doubt();
+        state.target.stored().filter(|_| is_saved).cloned()
     }
 
     /// Returns whether the store has, or may have, an object at the draft's path.
     pub fn may_be_stored(&self) -> bool {
-        let state = self.lock();
-        state.stored.is_some() || state.is_stored_uncertain
+        self.lock().target.may_be_stored()
     }
 
     /// Returns the path if the draft has exactly one writer and unsaved changes.
@@ -334,21 +314,22 @@ impl Draft {
         (state.writers == 1 && !state.is_saved()).then(|| state.path.clone())
     }
 
-    /// Moves the draft to `path`. `stored` is the draft's copy at that path, if any, and `replaces`
-    /// the version of the file that it is renamed over.
-    pub fn rename(
-        &self,
-        renamer: &Grant,
-        path: Path,
-        stored: Option<FileStatus>,
-        replaces: Option<Version>,
-    ) {
+    /// Moves the draft to `path`, after its rename in the store.
+    pub fn rename(&self, renamer: &Grant, path: Path, name: NewName) {
+        self.change_path(renamer, path, TargetEvent::Renamed(name));
+    }
+
+    /// Moves the draft to `path`, where the store has its file as `stored`. Unlike a rename, that
+    /// does not decide anew whether it may replace a file.
+    pub fn move_to(&self, renamer: &Grant, path: Path, stored: Option<FileStatus>) {
+        self.change_path(renamer, path, TargetEvent::Moved(stored));
+    }
+
+    fn change_path(&self, renamer: &Grant, path: Path, event: TargetEvent) {
         let mut state = self.lock();
-        // A new file keeps that claim only if it moves with its directory, and so replaces nothing.
-        let may_replace = state.is_stored_uncertain || self.claim.get() != ClaimState::OpenOrCreate;
-        state.is_stored_uncertain = stored.is_none() && may_replace;
-        (state.path, state.stored) = (path, stored);
-        (state.replaces, state.user) = (replaces, user_of(renamer));
+        state.target.apply(event);
+        state.path = path;
+        state.user = user_of(renamer);
         state.restart_streaming();
         self.update_record(&state);
     }
@@ -386,7 +367,9 @@ impl Draft {
         state.opens += 1;
         state.writers += u32::from(access == OpenMode::Write);
         // A new writer builds on the saved version, unless it truncates the file next.
-        state.is_overwrite &= access == OpenMode::Read || !state.bytes.are_saved();
+        if access == OpenMode::Write {
+            state.build_on_saved();
+        }
         Ok(())
     }
 
@@ -442,7 +425,7 @@ impl Draft {
         }
         state.phase.apply(Event::Retire);
         state.remove_staged();
-        let version = state.stored.clone().filter(|_| state.phase.is_linked());
+        let version = state.target.stored().filter(|_| state.phase.is_linked()).cloned();
         Some(version.map(|status| (state.path.clone(), status)))
     }
 
@@ -459,6 +442,13 @@ impl DraftState {
 
     pub(crate) fn is_saved(&self) -> bool {
         !self.phase.is_linked() || (self.bytes.are_saved() && self.metadata.are_saved())
+    }
+
+    /// Makes the next uploads edits, if the store has all the draft's bytes.
+    pub(crate) fn build_on_saved(&mut self) {
+        if self.bytes.are_saved() {
+            self.target.apply(TargetEvent::BuiltOn);
+        }
     }
 
     /// Takes the draft's name, and discards its staged data once no program has it open.

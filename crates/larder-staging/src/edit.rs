@@ -14,15 +14,17 @@ use rustix::{
 
 use crate::{
     change_set::EditKind,
+    creation::name_conflict,
     draft::{DataSource, Draft, DraftState, SaveTrigger},
     staging::{Completeness, DraftRecord, StagedFile},
+    upload_target::TargetEvent,
 };
 
 impl Draft {
     /// Writes `bytes` at `offset`, or else at the end, and first tells `begin` where. Returns
     /// `None` if the write cannot proceed yet; await [`Draft::ready`] and retry.
     ///
-    /// Fails if the staging disk fails, or the draft has lost its claim to its name.
+    /// Fails if the staging disk fails, or the draft has lost its name.
     pub fn write(
         &self,
         (offset, is_append): (Option<u64>, bool),
@@ -44,8 +46,9 @@ impl Draft {
         begin(offset);
         let room = self.staging.check_room(offset, bytes.len());
         let written = room.and_then(|()| staged.write(bytes, offset));
-        // An append builds on the saved version.
-        state.is_overwrite &= !(is_append && state.bytes.are_saved());
+        if is_append {
+            state.build_on_saved();
+        }
         state.bytes.made += 1;
         if let Err(error) = written {
             // Discard any partial write beyond the end of the file.
@@ -211,7 +214,9 @@ impl Draft {
         range: Range<u64>,
     ) -> Result<Option<Arc<StagedFile>>> {
         self.check_not_lost(state)?;
-        self.claim.check_writable(&state.path)?;
+        if state.has_lost_name() {
+            return Err(name_conflict(&state.path));
+        }
         let DataSource::Staged(staged) = &state.source else { return Ok(None) };
         let is_unsent = range.start < state.sending.end && state.sending.start < range.end;
         if is_unsent || state.must_leave_queue_for(kind, &range) {
@@ -259,7 +264,7 @@ impl Draft {
         DraftRecord {
             path: state.path.clone(),
             location: self.location.clone(),
-            replaces: state.base().cloned(),
+            replaces: state.target.base().cloned(),
             attributes: state.upload_attributes(),
             system: self.staging.boot_id().to_owned(),
             extent: completeness,
@@ -284,14 +289,14 @@ impl DraftState {
         };
         let base_length = self.base_length();
         if let Some(unsent) = &mut self.edits.unsent {
-            let sent_length = self.attempt.map_or(base_length, |sent| sent.length);
+            let sent_length = self.target.own_attempt().map_or(base_length, |sent| sent.length);
             unsent.record(kind, range.clone(), sent_length, staged);
         }
         self.edits.unsaved.record(kind, range, base_length, staged);
     }
 
     pub(crate) fn base_length(&self) -> u64 {
-        self.stored.as_ref().map_or(0, |base| base.length)
+        self.target.stored().map_or(0, |base| base.length)
     }
 
     /// Returns whether a save caused by `trigger` changes the file's on-disk record from partial to
@@ -305,7 +310,8 @@ impl DraftState {
     /// Forgets the failures of earlier content after a truncation to zero.
     fn start_over_if_empty(&mut self) {
         if self.stat.length == 0 {
-            (self.refusal, self.is_late, self.is_overwrite) = (None, false, true);
+            self.refusal = None;
+            self.target.apply(TargetEvent::Emptied);
         }
     }
 }

@@ -17,27 +17,25 @@
 //! attempt, so that a loser sends no data.
 
 use larder_client::{Caller, write::Precondition};
-use larder_core::{
-    Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind, Version, identity,
-};
+use larder_core::{Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind, identity};
 
 use crate::{
-    claim::ClaimState,
     draft::{DataSource, Draft, DraftState},
     lineage::{Lineage, Succession},
     own_upload::{TimeMatch, has_same_content},
+    upload_target::{Conflict, Creation, TargetEvent},
 };
 
 impl Draft {
-    /// Returns the precondition of the next upload if it is an edit or late. A claim to an unused
+    /// Returns the precondition of the next upload if it is an edit or late. The creation of a
     /// name has a precondition of its own.
     pub(crate) fn base_precondition(&self, state: &DraftState) -> Option<Precondition> {
         let has_data = state.phase.is_linked() && !state.bytes.are_saved();
-        let is_edit = state.stored.is_some() && !state.replaces_any_version();
+        let is_edit = state.target.stored().is_some() && !state.replaces_any_version();
         // The check of `Absent` would cost each queued file a second request.
         let absent = if state.is_queued() { Precondition::Unique } else { Precondition::Absent };
-        ((state.is_delayed() || is_edit) && has_data && self.claim.get() == ClaimState::Overwrite)
-            .then(|| state.base().cloned().map_or(absent, Precondition::Matches))
+        ((state.is_delayed() || is_edit) && has_data && state.target.may_replace())
+            .then(|| state.target.base().cloned().map_or(absent, Precondition::Matches))
     }
 
     /// Makes the next upload unconditional for an `O_TRUNC` writer, unless it is an edit by now.
@@ -52,7 +50,8 @@ impl Draft {
     /// Makes the next uploads edits, because another node removes or replaces the file.
     pub fn expect_removal(&self) {
         let mut state = self.lock();
-        (state.is_overwrite, state.edits.overwritten) = (false, 0);
+        state.target.apply(TargetEvent::BuiltOn);
+        state.edits.overwritten = 0;
         state.edits.removed = Some(state.bytes.made);
     }
 
@@ -96,7 +95,7 @@ impl Draft {
     /// Returns the stored version that the draft's unsaved data replaces, if there is such data.
     pub fn unsaved_base(&self) -> Option<FileStatus> {
         let state = self.lock();
-        state.certain_base().filter(|_| !state.bytes.are_saved()).cloned()
+        state.target.certainly_stored().filter(|_| !state.bytes.are_saved()).cloned()
     }
 
     /// Returns whether the draft's writer began with an empty file, and so keeps no stored bytes.
@@ -106,7 +105,7 @@ impl Draft {
 
     /// Returns whether the draft has been closed or synced, and its upload has failed.
     pub fn is_overdue(&self) -> bool {
-        self.is_pending() && self.lock().is_late
+        self.is_pending() && self.lock().target.is_late()
     }
 
     /// Records that another file has taken the draft's path, with the version of its base.
@@ -123,10 +122,10 @@ impl Draft {
         let has_waited = self.is_queued() && !self.has_fresh_permit();
         let is_due = {
             let state = self.lock();
-            let is_in_doubt = state.is_stored_uncertain
+            let is_in_doubt = state.target.is_in_doubt()
                 || state.edits.is_base_replaced
-                || (has_waited && state.base().is_some());
-            (state.is_late || is_in_doubt) && self.base_precondition(&state).is_some()
+                || (has_waited && state.target.base().is_some());
+            (state.target.is_late() || is_in_doubt) && self.base_precondition(&state).is_some()
         };
         // Without its mount the file waits, and its upload reports why.
         let path = self.path();
@@ -155,31 +154,31 @@ impl Draft {
         let path = self.path();
         let found = self.staging.current_status(&Caller::larder(), &path).await?;
         if self.has_lost_base_to(found.as_ref()) {
-            return Err(self.give_way("another file has taken its name in the meantime"));
+            return Err(self.lose_to_writer("another file has taken its name in the meantime"));
         }
         if let Some(found) = found.as_ref().filter(|it| self.is_overtaken_by(it))
             && !self.was_sent(self.staging.filesystem.kind(&path.mount), &path, found).await?
         {
-            return Err(self.give_way("another client has written the file in the meantime"));
+            return Err(self.lose_to_writer("another client has written the file in the meantime"));
         }
         let (stored, is_late) = {
             let mut state = self.lock();
-            if found.as_ref().map(|status| &status.version) == state.base() {
+            if found.as_ref().map(|status| &status.version) == state.target.base() {
                 return Ok(false);
             }
             if state.wins_over(found.as_ref()) {
                 state.edits.shared = None;
                 return Ok(true);
             }
-            (state.stored.clone(), state.is_delayed())
+            (state.target.stored().cloned(), state.is_delayed())
         };
         let kind = self.staging.filesystem.kind(&path.mount);
         match &found {
             None if is_late || (self.staging.is_shared && stored.is_some()) => {
                 self.give_up_followers().await?;
-                return Err(self.give_way("another client removed the file in the meantime"));
+                return Err(self.lose_to_writer("another client removed the file in the meantime"));
             }
-            None => self.claim.set(ClaimState::OpenOrCreate),
+            None => self.lock().target.apply(TargetEvent::Reserved(Creation::OpenOrCreate)),
             Some(found)
                 if let Some(base) =
                     stored.as_ref().filter(|it| has_same_content(kind, it, found)) =>
@@ -190,15 +189,14 @@ impl Draft {
             Some(found) if self.merge(found).await? => {}
             Some(found) if stored.is_none() && self.overwrites_older(found) => {
                 let mut state = self.lock();
-                state.replaces = Some(found.version.clone());
-                state.is_stored_uncertain = true;
+                state.target.apply(TargetEvent::FoundOlder(found.version.clone()));
                 self.update_record(&state);
                 return Ok(true);
             }
-            Some(_) => return Err(self.give_way("the store now has a different version")),
+            Some(_) => return Err(self.lose_to_writer("the store now has a different version")),
         }
         let mut state = self.lock();
-        (state.stored, state.replaces) = (found, None);
+        state.target.apply(TargetEvent::Followed(found));
         self.update_record(&state);
         Ok(true)
     }
@@ -208,7 +206,7 @@ impl Draft {
     fn has_lost_base_to(&self, found: Option<&FileStatus>) -> bool {
         let mut state = self.lock();
         state.edits.is_base_replaced =
-            state.stored.as_ref().zip(found).is_some_and(|(base, found)| {
+            state.target.stored().zip(found).is_some_and(|(base, found)| {
                 base.length > 0 && base.version == found.version && identity::differs(base, found)
             });
         state.edits.is_base_replaced
@@ -218,11 +216,11 @@ impl Draft {
     async fn was_sent(&self, kind: StoreKind, path: &Path, status: &FileStatus) -> Result<bool> {
         let (sent, now) = {
             let state = self.lock();
-            let sent = state.attempt.or(state.inherited_attempt).unwrap_or(state.stat);
-            let may_be_own = state.is_stored_uncertain
+            let sent = state.target.attempt().unwrap_or(state.stat);
+            let may_be_own = state.target.is_in_doubt()
                 && TimeMatch::of(kind, status, sent.modified) != TimeMatch::Different;
             // Two writers that append the same bytes expect to find them twice.
-            if state.edits.appended > state.bytes.saved && !state.is_late && !may_be_own {
+            if state.edits.appended > state.bytes.saved && !state.target.is_late() && !may_be_own {
                 return Ok(false);
             }
             (sent, state.stat)
@@ -238,7 +236,7 @@ impl Draft {
         let may_be_start = {
             let state = self.lock();
             state.is_queued()
-                && state.is_stored_uncertain
+                && state.target.is_in_doubt()
                 && (1..now.length).contains(&status.length)
         };
         if status.length != sent.length && !may_be_start {
@@ -259,6 +257,16 @@ impl Draft {
         if self.has_own_data() {
             self.give_way(reason);
         }
+    }
+
+    /// Like [`Self::give_way`], because another writer has changed the draft's base.
+    fn lose_to_writer(&self, reason: &str) -> Error {
+        let error = self.give_way(reason);
+        let mut state = self.lock();
+        if state.phase.is_abandoned() {
+            state.target.apply(TargetEvent::Lost(Conflict::BaseChanged));
+        }
+        error
     }
 
     /// Keeps the draft aside, and returns the error for its save. If the data cannot be moved, the
@@ -282,7 +290,7 @@ impl Draft {
 impl DraftState {
     /// Returns whether the next upload is late, or comes from the upload queue.
     fn is_delayed(&self) -> bool {
-        self.is_late || self.is_queued()
+        self.target.is_late() || self.is_queued()
     }
 
     /// Returns whether the last close wins, so that the next upload needs no precondition.
@@ -292,31 +300,20 @@ impl DraftState {
 
     /// Returns whether the draft's writer began with an empty file.
     fn began_empty(&self) -> bool {
-        self.is_overwrite || self.edits.overwritten > self.bytes.saved
+        self.target.began_empty() || self.edits.overwritten > self.bytes.saved
     }
 
     /// Returns whether the last close wins after all, because the store has no edit of the base.
     fn wins_over(&self, found: Option<&FileStatus>) -> bool {
-        let is_edited = match (self.edits.uri(&self.path), &self.stored, found) {
+        let is_edited = match (self.edits.uri(&self.path), self.target.stored(), found) {
             (Some(uri), Some(base), Some(found)) => {
                 Lineage::succession(&uri, base, found) >= Succession::Edited
             }
             _ => false,
         };
-        let is_removed = self.stored.is_some() && found.is_none();
+        let is_removed = self.target.stored().is_some() && found.is_none();
         let is_contested = self.began_empty() && self.edits.shared.is_some();
-        is_contested && !(self.is_late || is_edited || is_removed)
-    }
-
-    /// Returns the stored version, unless an upload of the draft may have replaced it.
-    pub(crate) fn certain_base(&self) -> Option<&FileStatus> {
-        let is_attempted = self.attempt.or(self.inherited_attempt).is_some();
-        self.stored.as_ref().filter(|_| !is_attempted && !self.is_stored_uncertain)
-    }
-
-    /// Returns the stored version that the draft replaces, or `None` if its name was unused.
-    pub(crate) fn base(&self) -> Option<&Version> {
-        self.stored.as_ref().map(|status| &status.version).or(self.replaces.as_ref())
+        is_contested && !(self.target.is_late() || is_edited || is_removed)
     }
 }
 

@@ -19,8 +19,8 @@
 //! the stored version.
 //!
 //! `staging` manages the directory on local disk. `draft` represents one file, `phase` its life
-//! cycle, and `drafts` indexes the drafts by path.
-//! `claim` creates a draft exclusively, `edit` modifies it and `save` stores it
+//! cycle, `upload_target` what its upload may replace, and `drafts` indexes the drafts by path.
+//! `creation` creates a draft exclusively, `edit` modifies it and `save` stores it
 //! with an `upload`. `download` stages a stored version. A draft that has refused a write is
 //! `incomplete`, and one whose save has failed is `late`; neither replaces a newer or whole file.
 //! `directory_rename` renames directories, and `journal` makes those renames crash-safe. `kept`
@@ -52,7 +52,7 @@ mod backlog;
 mod body;
 mod cancellation;
 mod change_set;
-mod claim;
+mod creation;
 mod directory_rename;
 mod download;
 mod draft;
@@ -88,13 +88,14 @@ mod upload_completion;
 mod upload_lease;
 mod upload_protocol;
 mod upload_routing;
+mod upload_target;
 mod uploads;
 mod write_back;
 mod writer;
 
 pub use backlog::StagingBacklog;
 pub use cancellation::{Cancellation, ChangeCancelled};
-pub use claim::{ClaimState, name_conflict};
+pub use creation::name_conflict;
 pub use directory_rename::{DirectoryCopy, RENAME_FILES_MAX};
 pub use draft::{DataSource, Draft, OpenMode, SaveTrigger, StatFields, StoredFile};
 pub use drafts::Drafts;
@@ -119,5 +120,6 @@ pub use upload_completion::{CompletionLease, LeaseOutcome};
 pub use upload_lease::CompletedUpload;
 pub use upload_protocol::{ListedUpload, UPLOADS_PAGE_MAX, UploadPeers, UploadQuery};
 pub use upload_routing::{PartWriter, UploadHandle, UploadState};
+pub use upload_target::{Creation, NewName};
 pub use uploads::{NewPart, Part, Upload, Uploads};
 pub use write_back::{NameChange, UploadTurn, is_marker, is_table_commit};

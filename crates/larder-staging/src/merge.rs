@@ -21,11 +21,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     cancellation::Cancellation,
     change_set::{ChangeSet, ChangeShape, ReplacedBytes},
-    claim::ClaimState,
     download::copy,
     draft::{DataSource, Draft, DraftState, attributes_to_keep},
     lineage::{Lineage, Succession},
     staging::{CHUNK, StagedFile, Staging},
+    upload_target::TargetEvent,
 };
 
 /// The two sides of a merge. Its methods block.
@@ -54,8 +54,8 @@ impl Draft {
     /// Returns whether the draft has unsaved data that may apply to a later version.
     pub(crate) fn may_merge(&self, state: &DraftState) -> bool {
         let changes = &state.edits.unsaved;
-        let builds_on_file = match state.stored {
-            None => self.claim.get() == ClaimState::OpenOrCreate,
+        let builds_on_file = match state.target.stored() {
+            None => state.target.opens_existing(),
             Some(_) => changes.is_locked() || !state.replaces_any_version(),
         };
         state.edits.mount.is_some()
@@ -95,7 +95,6 @@ impl Draft {
         }
         state.take_merged(found, merged);
         state.stat.modified = self.staging.now();
-        self.claim.set(ClaimState::Overwrite);
         // The journal names the new file before that has a record, or both could be uploaded.
         drop(state);
         self.update_record(&self.lock());
@@ -108,7 +107,7 @@ impl Draft {
     /// Holds off writes if the changes may apply to `found`.
     fn begin_merge(&self, found: &FileStatus) -> Option<MergePlan> {
         let mut state = self.lock();
-        if state.stored.is_none()
+        if state.target.stored().is_none()
             && !state.may_join(found, self.staging.filesystem.kind(&state.path.mount))
         {
             return None;
@@ -153,7 +152,8 @@ impl DraftState {
         let id = attributes.user_value(identity::FIELD);
         let is_own = id.is_some() && id == self.attributes.user_value(identity::FIELD);
         // After a failed save, the file may be the output of the program's next run.
-        let is_concurrent = !self.is_late && (id.is_some() || kind == StoreKind::Directory);
+        let is_concurrent =
+            !self.target.is_late() && (id.is_some() || kind == StoreKind::Directory);
         let creator = Ownership::of(&self.attributes, Owners::Larder);
         let owner = Ownership::of(attributes, Owners::Larder);
         let needed = if creator.gid == owner.gid { 0o060 } else { 0o006 };
@@ -167,7 +167,7 @@ impl DraftState {
         let base_length = self.base_length();
         // The creator would have opened the file if it had existed.
         let relate = |base| Lineage::succession(&uri, base, found);
-        let succession = self.stored.as_ref().map_or(Succession::Appended, relate);
+        let succession = self.target.stored().map_or(Succession::Appended, relate);
         let common = if succession == Succession::Appended { base_length } else { 0 };
         if self.bytes.are_saved() {
             return Some(MergePlan::Fill { changes: ChangeSet::default(), common });
@@ -175,7 +175,7 @@ impl DraftState {
         let changes = &self.edits.unsaved;
         if changes.shape == ChangeShape::Appends {
             // After a failure, the new content may be that of the program's next run.
-            let is_certain = !self.is_late && self.edits.doubts.is_empty();
+            let is_certain = !self.target.is_late() && self.edits.doubts.is_empty();
             let is_same_file = succession >= Succession::Overwritten || base_length == 0;
             let applies = succession >= Succession::Edited || (is_certain && is_same_file);
             return applies.then_some(MergePlan::Append(base_length..self.stat.length));
@@ -185,28 +185,30 @@ impl DraftState {
         applies.then(|| MergePlan::Fill { changes: changes.clone(), common })
     }
 
+    /// Makes the result of a merge with `found` the draft's data, and `found` its base.
     fn take_merged(&mut self, found: &FileStatus, Merged { staged, changes }: Merged) {
         if !self.bytes.are_saved() {
-            match self.stored.clone() {
-                Some(base) => self.merge_access(&base, found),
-                None => {
-                    self.attributes = attributes_to_keep(found);
-                    let permissions = PosixMetadata::from_attributes(&self.attributes).permissions;
-                    self.stat.permissions = permissions.unwrap_or(self.stat.permissions);
-                }
-            }
-            self.attempt = None;
-            self.inherited_attempt = None;
-            self.is_stored_uncertain = false;
+            self.take_attributes_of(found);
+            // Whatever earlier uploads have stored is part of the result.
+            self.target.apply(TargetEvent::Settled);
         }
         if changes.written.first().is_some_and(|it| it.start < found.length) {
             self.edits.edited = self.bytes.made;
         }
         self.source = DataSource::Staged(staged);
         self.stat.length = changes.end().max(found.length);
-        self.stored = Some(found.clone());
-        self.is_overwrite = false;
+        self.target.apply(TargetEvent::Merged(found.clone()));
         self.edits.start_over(changes);
+    }
+
+    /// An edit keeps the owners and the mode that it has changed. A new file keeps none.
+    fn take_attributes_of(&mut self, found: &FileStatus) {
+        if let Some(base) = self.target.stored().cloned() {
+            return self.merge_access(&base, found);
+        }
+        self.attributes = attributes_to_keep(found);
+        let permissions = PosixMetadata::from_attributes(&self.attributes).permissions;
+        self.stat.permissions = permissions.unwrap_or(self.stat.permissions);
     }
 }
 

@@ -5,7 +5,10 @@ use std::time::SystemTime;
 
 use larder_core::{Attributes, FileStatus, Result};
 
-use crate::draft::{DataSource, Draft};
+use crate::{
+    draft::{DataSource, Draft},
+    upload_target::TargetEvent,
+};
 
 /// The owners, permissions and times that a draft had before a change.
 #[derive(Debug)]
@@ -36,7 +39,7 @@ impl Draft {
         state.attributes = earlier.attributes;
         if earlier.was_saved && state.bytes.are_saved() {
             state.metadata.saved = state.metadata.made;
-            state.attempt = None;
+            state.target.apply(TargetEvent::Withdrawn);
             if let (DataSource::Staged(staged), Some(_)) = (&state.source, state.recorded) {
                 staged.remove_record();
             }
@@ -62,8 +65,8 @@ impl Draft {
     /// caller holds the operation lock.
     pub fn replace_base(&self, base: &FileStatus, copy: FileStatus) {
         let mut state = self.lock();
-        if state.stored.as_ref().is_some_and(|it| it.version == base.version) {
-            state.stored = Some(copy);
+        if state.target.stored().is_some_and(|it| it.version == base.version) {
+            state.target.apply(TargetEvent::Followed(Some(copy)));
             state.merged_access = None;
             self.update_record(&state);
         }

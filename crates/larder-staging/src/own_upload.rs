@@ -17,7 +17,7 @@ use larder_core::{
 use tokio::task::spawn_blocking;
 
 use crate::{
-    draft::{DataSource, Draft, DraftState, StatFields},
+    draft::{DataSource, Draft, StatFields},
     staging::{CHUNK, StagedFile, Staging},
 };
 
@@ -58,15 +58,14 @@ impl Draft {
     ///
     /// Fails if the store is unavailable.
     pub async fn own_version(&self) -> Result<Option<Version>> {
-        let (path, stored, replaces, attempt, is_uncertain) = {
+        let (path, target) = {
             let state = self.lock();
-            let attempt = state.attempt.or(state.inherited_attempt);
-            let DraftState { path, stored, replaces, is_stored_uncertain, .. } = &*state;
-            (path.clone(), stored.clone(), replaces.clone(), attempt, *is_stored_uncertain)
+            (state.path.clone(), state.target.clone())
         };
+        let stored = target.stored();
         let kind = self.staging.filesystem.kind(&path.mount);
-        if !is_uncertain && (stored.is_none() || kind != StoreKind::Directory) {
-            return Ok(stored.map(|it| it.version));
+        if !target.is_in_doubt() && (stored.is_none() || kind != StoreKind::Directory) {
+            return Ok(stored.map(|it| it.version.clone()));
         }
         let found = match self.staging.current_status(&Caller::larder(), &path).await {
             Ok(Some(found)) => found,
@@ -77,9 +76,9 @@ impl Draft {
             found.length == sent.length
                 && TimeMatch::of(kind, &found, sent.modified) != TimeMatch::Different
         };
-        let is_own = stored.is_some_and(|it| has_same_content(kind, &it, &found))
-            || replaces.as_ref() == Some(&found.version)
-            || attempt.is_some_and(is_sent);
+        let is_own = stored.is_some_and(|it| has_same_content(kind, it, &found))
+            || (target.has_foreign_base() && target.base() == Some(&found.version))
+            || target.attempt().is_some_and(is_sent);
         Ok(is_own.then_some(found.version))
     }
 
@@ -99,7 +98,7 @@ impl Draft {
         }
         // Reading the data back is worthwhile only if the name may belong to another client, and
         // possible only if the draft has not been written since.
-        let is_contested = self.claim.precondition().is_some();
+        let is_contested = self.lock().target.creation().is_some();
         let now = self.stat();
         let is_unchanged = (now.length, now.modified) == (sent.length, sent.modified);
         let is_own = match self.source() {

@@ -172,12 +172,12 @@ impl Draft {
 impl DraftState {
     /// Returns whether the draft should be in the store by now, and no upload queue has it.
     pub(crate) fn is_overdue_or_closed(&self) -> bool {
-        !self.is_saved() && !self.is_queued() && (self.writers == 0 || self.is_late)
+        !self.is_saved() && !self.is_queued() && (self.writers == 0 || self.target.is_late())
     }
 
     /// Returns whether that is so because an upload has failed, or was cut off by a restart.
     pub(crate) fn is_stranded(&self) -> bool {
-        self.is_overdue_or_closed() && (self.is_late || self.progress.is_refused())
+        self.is_overdue_or_closed() && (self.target.is_late() || self.progress.is_refused())
     }
 
     fn not_saved(&self) -> Error {

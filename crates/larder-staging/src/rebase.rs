@@ -10,17 +10,17 @@ use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result};
 
 use crate::{
     change_set::{ChangeSet, add_range},
-    claim::ClaimState,
     draft::{
         DataSource, Draft, DraftState, MergedAccess, StatFields, StoredFile, attributes_to_keep,
     },
     rewrite::KILLED,
+    upload_target::TargetEvent,
 };
 
 impl Draft {
     /// Returns the metadata of the last known version in the store.
     pub fn stored_status(&self) -> Option<FileStatus> {
-        self.lock().stored.clone()
+        self.lock().target.stored().cloned()
     }
 
     /// Records that programs lock the file, and the ranges that no other node may write.
@@ -31,7 +31,7 @@ impl Draft {
         if state.edits.locked != locked || !state.edits.is_lock_file {
             (state.edits.locked, state.edits.is_lock_file) = (locked, true);
             // Whoever locks a saved file builds on it.
-            state.is_overwrite &= !state.bytes.are_saved();
+            state.build_on_saved();
         }
     }
 
@@ -40,25 +40,25 @@ impl Draft {
         let state = self.lock();
         state.phase.is_linked()
             && !state.bytes.are_saved()
-            && (state.base().is_some() || state.bytes.made > 1)
+            && (state.target.base().is_some() || state.bytes.made > 1)
     }
 
     /// Returns whether several programs have the file open, and none has written or saved it yet.
     pub fn is_shared_creation(&self) -> bool {
         let state = self.lock();
-        state.writers > 1 && !state.bytes.are_saved() && self.is_unwritten(&state)
+        state.writers > 1 && !state.bytes.are_saved() && state.is_unwritten()
     }
 
     /// Returns whether [`Draft::rebase`] may succeed.
     pub fn can_rebase(&self) -> bool {
         let state = self.lock();
-        state.phase.is_linked() && (self.is_unwritten(&state) || self.may_merge(&state))
+        state.phase.is_linked() && (state.is_unwritten() || self.may_merge(&state))
     }
 
     /// Takes the owners and permissions that another writer has given to the draft's `base`.
     pub fn rebase_metadata(&self, base: &FileStatus, found: &FileStatus, stat: StatFields) {
         let mut state = self.lock();
-        if state.stored.as_ref() == Some(base) && state.attempt.is_none() {
+        if state.target.stored() == Some(base) && state.target.own_attempt().is_none() {
             state.merge_access(base, found);
             if base.version == found.version && base.attributes != found.attributes {
                 state.take_base(found, stat);
@@ -71,8 +71,9 @@ impl Draft {
     pub fn rebase_overwrite(&self, base: &FileStatus, found: &FileStatus) {
         let mut state = self.lock();
         let is_overwrite = state.edits.emptied > state.bytes.saved && state.replaces_any_version();
-        if is_overwrite && !state.is_late && state.certain_base() == Some(base) {
-            state.stored = Some(found.clone());
+        if is_overwrite && !state.target.is_late() && state.target.certainly_stored() == Some(base)
+        {
+            state.target.apply(TargetEvent::Followed(Some(found.clone())));
             self.update_record(&state);
         }
     }
@@ -93,20 +94,20 @@ impl Draft {
         let is_backing = self.backing_number().is_some();
         {
             let mut state = self.lock();
-            let is_same = state.base() == base.as_ref().map(|it| &it.version)
+            let is_same = state.target.base() == base.as_ref().map(|it| &it.version)
                 && state.path == *next.handle.path();
             if !is_same || !state.phase.is_linked() {
                 return Ok(());
             }
             state.edits.rebased = Some(state.bytes.made);
-            if self.is_unwritten(&state) && !is_backing {
+            if state.is_unwritten() && !is_backing {
                 let before =
                     std::mem::replace(&mut state.source, DataSource::Stored(Arc::new(next)));
-                (state.bytes.saved, state.recorded, state.is_overwrite) =
-                    (state.bytes.made, None, false);
+                state.bytes.saved = state.bytes.made;
+                state.recorded = None;
                 (state.stat.length, state.stat.modified) = (stat.length, stat.modified);
                 state.take_base(&found, stat);
-                self.claim.set(ClaimState::Overwrite);
+                state.target.apply(TargetEvent::Merged(found));
                 drop(state);
                 if let DataSource::Staged(staged) = before {
                     staged.remove();
@@ -122,7 +123,8 @@ impl Draft {
 
     /// Returns whether the draft's data was given up, and its name belongs to the stored file.
     pub fn is_set_aside(&self) -> bool {
-        self.is_abandoned() || matches!(self.claim.get(), ClaimState::Lost | ClaimState::LostEmpty)
+        let state = self.lock();
+        state.phase.is_abandoned() || state.has_lost_name()
     }
 
     /// Makes a draft that was set aside or interrupted read `next`, and returns whether the draft's
@@ -136,37 +138,35 @@ impl Draft {
         }
         let mut state = self.lock();
         let found = next.handle.status().clone();
-        let is_current = state.bytes.are_saved() && state.base() == Some(&found.version);
+        let is_current = state.bytes.are_saved() && state.target.base() == Some(&found.version);
         if is_current || (state.phase.is_linked() && !state.is_interrupted()) {
             return Ok(false);
         }
         if let DataSource::Staged(staged) = &state.source {
             if state.is_interrupted() {
                 self.staging.keep_aside(staged, &state.path, KILLED);
-                self.claim.set(ClaimState::Overwrite);
             }
             staged.remove();
         }
-        (state.recorded, state.is_overwrite, state.streaming) = Default::default();
+        (state.recorded, state.streaming) = Default::default();
         state.edits.start_over(ChangeSet::default());
         state.source = DataSource::Stored(Arc::new(next));
         (state.stat, state.bytes.saved, state.metadata.saved) =
             (stat, state.bytes.made, state.metadata.made);
         state.take_base(&found, stat);
+        state.target.apply(TargetEvent::Merged(found));
         Ok(true)
-    }
-
-    /// Returns whether the draft has no data of its own. That includes an empty new file whose
-    /// creator would have opened an existing one.
-    fn is_unwritten(&self, state: &DraftState) -> bool {
-        let is_new = self.claim.get() == ClaimState::OpenOrCreate
-            && state.bytes.made == 1
-            && state.stat.length == 0;
-        (state.bytes.are_saved() || is_new) && !state.is_stored_uncertain
     }
 }
 
 impl DraftState {
+    /// Returns whether the draft has no data of its own. That includes an empty new file whose
+    /// creator would have opened an existing one.
+    fn is_unwritten(&self) -> bool {
+        let is_new = self.target.opens_existing() && self.bytes.made == 1 && self.stat.length == 0;
+        (self.bytes.are_saved() || is_new) && !self.target.is_in_doubt()
+    }
+
     /// Takes each owner and the mode from `found`, unless the draft has changed it since `base`.
     pub(crate) fn merge_access(&mut self, base: &FileStatus, found: &FileStatus) {
         let version = (base.version != found.version).then_some(&base.version);
@@ -201,6 +201,6 @@ impl DraftState {
                 self.stat.modified = stat.modified;
             }
         }
-        self.stored = Some(found.clone());
+        self.target.apply(TargetEvent::Followed(Some(found.clone())));
     }
 }

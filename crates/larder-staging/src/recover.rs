@@ -18,12 +18,12 @@ use larder_core::{Path, PosixMetadata, Result, TaskKind, Version};
 
 use crate::{
     change_set::ChangeSet,
-    claim::ClaimState,
     draft::{DataSource, Draft, StatFields},
     drafts::Drafts,
     journal::{DirectoryRename, RenameJournal},
     staging::{Completeness, DraftRecord, StagedFile, Staging, failed, label_of},
     upload::RELOCATED,
+    upload_target::{TargetEvent, UploadTarget},
     write_back::adopt_synced_queue,
 };
 
@@ -94,7 +94,7 @@ impl Drafts {
             adopted.insert(staged.path.clone());
             if draft.is_closed_unsaved() && !draft.has_only_metadata_changes() && !draft.is_queued()
             {
-                draft.lock().is_late = true;
+                draft.lock().target.apply(TargetEvent::Failed);
                 draft.begin_background_save();
                 closed.push(RecoveredFile { draft: Arc::clone(draft), staged, is_adopted: true });
             }
@@ -189,7 +189,7 @@ impl Drafts {
         let is_stored = self.staging.is_stored(path, staged).await;
         if is_stored && *is_adopted {
             // The kernel still refers to the draft, so it must not be detached.
-            draft.claim.set(ClaimState::Overwrite);
+            draft.lock().target.apply(TargetEvent::Released);
             draft.end_background_save();
             return RecoveryAction::Upload;
         }
@@ -221,11 +221,12 @@ impl Draft {
         let mut draft = Self::new(staging, path, source, stat, attributes);
         draft.location = record.location.clone().or(draft.location.take());
         let mut state = draft.lock();
-        (state.bytes.made, state.is_stored_uncertain, state.user) = (1, true, record.user);
-        state.is_late = true;
+        state.bytes.made = 1;
+        state.user = record.user;
+        state.target = UploadTarget::recovered(record.replaces.clone());
         state.edits.unsaved = ChangeSet::unmergeable();
         state.progress.since = bytes.modified().map_err(|error| staged.failed(error))?;
-        (state.recorded, state.replaces) = (Some(record.extent), record.replaces.clone());
+        state.recorded = Some(record.extent);
         drop(state);
         Ok(draft)
     }

@@ -43,7 +43,7 @@ impl Draft {
     /// version.
     pub fn is_new(&self) -> bool {
         let state = self.lock();
-        state.stored.is_none() && state.recorded == Some(Completeness::Part)
+        state.target.stored().is_none() && state.recorded == Some(Completeness::Part)
     }
 
     /// Takes the encryption of the file that the draft is renamed over, if that encryption is
@@ -134,7 +134,7 @@ impl Draft {
 impl DraftState {
     /// Records that the draft was just resized to `length`.
     pub(crate) fn record_truncation(&mut self, length: u64) {
-        let stored = self.stored.as_ref().map(|status| status.length);
+        let stored = self.target.stored().map(|status| status.length);
         if stored.max(self.progress.upload_length).is_some_and(|stored| length < stored) {
             self.rewrite.truncated = self.bytes.made;
         }
@@ -159,7 +159,7 @@ impl DraftState {
     }
 
     fn is_rewrite(&self) -> bool {
-        let is_renamed_over = self.stored.is_none() && self.replaces.is_some();
+        let is_renamed_over = self.target.has_foreign_base();
         self.recorded == Some(Completeness::Part) && (self.is_truncated() || is_renamed_over)
     }
 

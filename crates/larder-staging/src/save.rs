@@ -14,11 +14,12 @@ use larder_core::{
 use tokio::task::spawn_blocking;
 
 use crate::{
-    claim::ClaimState,
+    creation::name_conflict,
     draft::{DataSource, Draft, DraftState, SaveTrigger, StoredFile},
     progress::UploadProgress,
     staging::Completeness,
     upload::{Destination, Purpose, RELOCATED, Uploaded, is_permanent},
+    upload_target::{Conflict, TargetEvent},
     writer::user_of,
 };
 
@@ -65,7 +66,9 @@ impl Draft {
     ) -> Result<()> {
         self.resolve_inherited_attempt().await;
         self.check_not_lost(&self.lock())?;
-        self.claim.check_savable(&self.path())?;
+        if self.lock().target.conflict() == Some(Conflict::NameTaken) {
+            return Err(name_conflict(&self.path()));
+        }
         if trigger == SaveTrigger::Program {
             let state = self.lock();
             state.check_complete().and(state.check_not_abandoned())?;
@@ -100,7 +103,7 @@ impl Draft {
         let mut state = self.lock();
         (state.path, state.user) = (path, user_of(renamer));
         state.restart_streaming();
-        self.claim.set(ClaimState::Overwrite);
+        state.target.apply(TargetEvent::Released);
         self.mark_saved(&mut state, uploaded);
     }
 
@@ -110,7 +113,8 @@ impl Draft {
         if let DataSource::Staged(staged) = self.source() {
             staged.check_not_dropped(&(0..u64::MAX))?;
         }
-        self.upload_as(&self.writer(), self.path(), self.claim.precondition()).await?;
+        let only_if = self.lock().target.name_precondition();
+        self.upload_as(&self.writer(), self.path(), only_if).await?;
         self.lock().record_doubt();
         Ok(())
     }
@@ -125,8 +129,9 @@ impl Draft {
     /// can store the file or write to it.
     pub fn upload_kind(&self) -> Option<UploadKind> {
         let state = self.lock();
-        let opens_existing = self.claim.get() == ClaimState::OpenOrCreate;
-        let is_due = (state.stored.is_some() || opens_existing) && !state.bytes.are_saved();
+        let opens_existing = state.target.opens_existing();
+        let is_due =
+            (state.target.stored().is_some() || opens_existing) && !state.bytes.are_saved();
         let is_overwrite = state.replaces_any_version() && !opens_existing;
         let kind = if is_overwrite { UploadKind::Overwrite } else { UploadKind::Edit };
         (state.phase.is_linked() && (is_due || state.writers > 1)).then_some(kind)
@@ -154,13 +159,13 @@ impl Draft {
     pub fn discard_metadata_changes(&self) {
         let mut state = self.lock();
         state.metadata.saved = state.metadata.made;
-        (state.attempt, state.inherited_attempt, state.is_stored_uncertain) = (None, None, false);
+        state.target.apply(TargetEvent::Settled);
     }
 
     /// Returns the metadata of the stored version, and the attributes to use when copying it.
     pub fn copy_source(&self) -> Option<(FileStatus, Attributes)> {
         let state = self.lock();
-        Some((state.stored.clone()?, state.upload_attributes()))
+        Some((state.target.stored()?.clone(), state.upload_attributes()))
     }
 
     /// Records that the stored version is a copy made with `attributes`.
@@ -238,11 +243,12 @@ impl Draft {
     fn mark_saved(&self, state: &mut DraftState, uploaded: Uploaded) {
         let Uploaded { status, covers: snapshot } = uploaded;
         (state.bytes.saved, state.metadata.saved) = (snapshot.bytes.made, snapshot.metadata.made);
-        (state.stored, state.progress) = (Some(status), UploadProgress::since(snapshot.at));
+        state.progress = UploadProgress::since(snapshot.at);
+        state.target.apply(TargetEvent::Saved(status));
         // The writer that emptied the file may be gone, and the others only edit it.
-        state.is_overwrite &= state.writers <= 1 && !state.is_late && state.edits.locked.is_empty();
-        (state.attempt, state.inherited_attempt, state.is_late) = (None, None, false);
-        state.is_stored_uncertain = false;
+        if state.writers > 1 || !state.edits.locked.is_empty() {
+            state.target.apply(TargetEvent::BuiltOn);
+        }
         let unsent = state.edits.unsent.take().unwrap_or_default();
         state.edits.start_over(unsent);
         if state.metadata.are_saved() {

@@ -59,7 +59,7 @@ impl Draft {
             id: self.id,
             uri: mount.store_uri(&state.path.key),
             stage: state.stage()?,
-            base: state.base().cloned(),
+            base: state.target.base().cloned(),
             length: state.stat.length,
             modified: UnixMillis::from_system_time(state.stat.modified),
             attributes: state.upload_attributes(),
@@ -83,13 +83,17 @@ impl DraftState {
         if self.bytes.are_saved() {
             return Some(DraftStage::Saved);
         }
-        if self.is_truncated() || (self.stored.is_none() && self.replaces.is_some()) {
+        if self.is_truncated() || self.target.has_foreign_base() {
             // A rename may have taken it to a name at which it replaces nothing.
-            let stage = self.base().map_or(DraftStage::New, |_| DraftStage::Rewritten);
+            let stage = self.target.base().map_or(DraftStage::New, |_| DraftStage::Rewritten);
             return (!self.is_interrupted()).then_some(stage);
         }
         // Several nodes may have created one log, and only saves put their lines in order.
         let is_log = self.edits.appended > self.bytes.saved.max(self.edits.inherited);
-        Some(if self.stored.is_some() || is_log { DraftStage::Edited } else { DraftStage::New })
+        Some(if self.target.stored().is_some() || is_log {
+            DraftStage::Edited
+        } else {
+            DraftStage::New
+        })
     }
 }

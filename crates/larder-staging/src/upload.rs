@@ -23,6 +23,7 @@ use crate::{
     lineage::Lineage,
     metadata_limit::{TimeSource, make_room},
     streaming::{Completion, PartSender},
+    upload_target::TargetEvent,
 };
 
 /// Retries of an upload that a program waits for. The store gets at least six seconds to recover.
@@ -55,7 +56,7 @@ pub(crate) struct ChangeSnapshot {
 pub(crate) enum Purpose<'a> {
     /// A save to its own path.
     Save(SaveTrigger),
-    /// A rename. The draft keeps its path and its claim until the upload has succeeded.
+    /// A rename. The draft keeps its path and its target until the upload has succeeded.
     Rename(&'a Destination),
 }
 
@@ -126,8 +127,9 @@ impl Draft {
             if matches!(purpose, Purpose::Save(_)) {
                 // Without a writer, no program waits for the outcome of the retries.
                 let mut state = self.lock();
-                state.is_late |=
-                    !state.bytes.are_saved() && (delay.is_none() || state.writers == 0);
+                if !state.bytes.are_saved() && (delay.is_none() || state.writers == 0) {
+                    state.target.apply(TargetEvent::Failed);
+                }
             }
             let Some(delay) = delay else {
                 match is_permanent(&error) {
@@ -171,7 +173,7 @@ impl Draft {
                 // The response to an earlier attempt may have been lost.
                 self.find_upload(&to.path, self.stat()).await.and_then(|found| found.ok_or(error))
             }
-            (sent, Purpose::Save(_)) if !needs_base => self.resolve_claim(sent).await,
+            (sent, Purpose::Save(_)) if !needs_base => self.resolve_creation(sent).await,
             (sent, _) => sent,
         };
         let error = match sent {
@@ -194,7 +196,8 @@ impl Draft {
             let has_other_base = self.follow_store().await.map_err(retry_if_changed)?;
             // Unless the draft has lost, the other version was its own, or its base is back. If
             // neither exists, `NotFound` is about the bucket.
-            let is_store_gone = error.kind() == ErrorKind::NotFound && self.lock().base().is_none();
+            let is_store_gone =
+                error.kind() == ErrorKind::NotFound && self.lock().target.base().is_none();
             if has_other_base || !is_store_gone {
                 return Err(Error::unavailable(format!("{} changed during its upload", to.path)));
             }
@@ -218,7 +221,7 @@ impl Draft {
             Purpose::Save(_) => {
                 let base = self.base_precondition(&state);
                 let needs_base = base.is_some();
-                let only_if = base.or(self.claim.precondition());
+                let only_if = base.or(state.target.name_precondition());
                 let writer = self.staging.grant_of(state.user);
                 (Destination { path: state.path.clone(), only_if, writer }, needs_base)
             }
@@ -227,7 +230,8 @@ impl Draft {
         let at = self.staging.now();
         let request = self.request(&mut state, &to, method);
         state.edits.unsent = Some(ChangeSet::default());
-        state.attempt = Some(state.stat);
+        let sent = state.stat;
+        state.target.apply(TargetEvent::Sent(sent));
         state.progress.upload_length =
             Some(if state.bytes.are_saved() { 0 } else { state.stat.length });
         let covers = ChangeSnapshot { bytes: state.bytes, metadata: state.metadata, at };
@@ -254,12 +258,12 @@ impl Draft {
             DataSource::Staged(staged) if !state.bytes.are_saved() => Arc::clone(staged),
             _ => {
                 let uri = state.edits.uri(&path).filter(|_| path == state.path);
-                if let Some((base, uri)) = state.stored.as_ref().zip(uri) {
+                if let Some((base, uri)) = state.target.stored().zip(uri) {
                     Lineage::of(&uri, base).apply_to_update(&uri, &mut attributes);
                 }
                 return SaveRequest::Metadata(CopyRequest {
                     attributes: Some(attributes),
-                    source: state.stored.clone(),
+                    source: state.target.stored().cloned(),
                     ..CopyRequest::new(state.path.clone(), path)
                 });
             }
@@ -338,8 +342,8 @@ impl Draft {
 impl DraftState {
     /// Records that the last upload may have reached the store.
     pub(crate) fn record_doubt(&mut self) {
-        self.is_stored_uncertain = true;
-        self.edits.doubts.extend(self.attempt.map(|sent| sent.length));
+        self.target.apply(TargetEvent::Doubted);
+        self.edits.doubts.extend(self.target.own_attempt().map(|sent| sent.length));
         self.edits.doubts.dedup();
     }
 
@@ -353,7 +357,7 @@ impl DraftState {
         let mut attributes = self.attributes.clone().unarchived();
         PosixMetadata { permissions: Some(self.stat.permissions), modified: Some(time) }
             .apply_to(&mut attributes);
-        if let Some((base, uri)) = self.stored.as_ref().zip(self.edits.uri(&self.path)) {
+        if let Some((base, uri)) = self.target.stored().zip(self.edits.uri(&self.path)) {
             let lineage = match self.bytes.are_saved() {
                 true => Lineage::of(&uri, base),
                 false => self.edits.next(&uri, (&self.path, base), self.bytes.saved),
@@ -361,10 +365,10 @@ impl DraftState {
             lineage.apply_to(&uri, &mut attributes);
             identity::inherit(&mut attributes, base);
         }
-        if let Some(base) = self.stored.as_ref().and_then(|it| it.attributes.as_deref()) {
+        if let Some(base) = self.target.stored().and_then(|it| it.attributes.as_deref()) {
             let is_written = !self.bytes.are_saved() && self.metadata.are_saved();
             let time = if is_written { TimeSource::Write } else { TimeSource::Program };
-            let execute = self.stored.as_ref().map_or(0, FileStatus::execute_permissions);
+            let execute = self.target.stored().map_or(0, FileStatus::execute_permissions);
             make_room(&mut attributes, base, execute, time);
         }
         attributes

@@ -134,7 +134,7 @@ impl Draft {
             writer: self.staging.grant_of(state.user),
             path: state.path.clone(),
             attributes: state.attributes_at(time),
-            base: state.stored.clone().filter(|base| shares_a_part(staged, base)),
+            base: state.target.stored().cloned().filter(|base| shares_a_part(staged, base)),
         })
     }
 }

@@ -45,7 +45,7 @@ impl Draft {
     pub(crate) fn leave_dropped_file(&self, caller: &Caller) -> Result<bool> {
         let mut state = self.lock();
         let is_due = state.has_dropped_parts() && state.bytes.are_saved();
-        let Some(stored) = state.stored.as_ref().filter(|_| is_due) else { return Ok(false) };
+        let Some(stored) = state.target.stored().filter(|_| is_due) else { return Ok(false) };
         let handle = self.staging.filesystem.reopen(caller, &state.path, stored.clone())?;
         let read_permits = Arc::new(Semaphore::new(WAITING_READS_MAX));
         state.source = DataSource::Stored(Arc::new(StoredFile { handle, read_permits }));

@@ -12,7 +12,10 @@ use super::{
     layout::PART_SIZE,
     state::{LastWrite, StreamedUpload},
 };
-use crate::draft::{Draft, DraftState};
+use crate::{
+    draft::{Draft, DraftState},
+    upload_target::TargetEvent,
+};
 
 /// The parts that a file has when its upload begins.
 const PARTS_AT_START: u64 = 2;
@@ -54,7 +57,7 @@ impl Draft {
         if state.metadata.made == restored.changes && state.bytes.are_saved() {
             state.stat.modified = restored.uploaded;
             state.metadata.saved = state.metadata.made;
-            state.attempt = None;
+            state.target.apply(TargetEvent::Withdrawn);
         }
     }
 }
@@ -67,7 +70,8 @@ impl DraftState {
         self.stat.modified = uploaded;
     }
 
-    /// Gives a closed file the time that it will have once its upload in progress is completed.
+    /// Sets the time of a closed file to that of its running upload in parts, which the stored
+    /// object will have. Otherwise the time would change when the queue completes that upload.
     pub(crate) fn take_time_of_parts(&mut self) {
         if let Some(StreamedUpload { time, .. }) = self.streaming.upload
             && self.may_show(time)

@@ -24,7 +24,7 @@ impl Draft {
 
     /// Returns whether the draft's upload would replace a stored file.
     pub fn has_base(&self) -> bool {
-        self.lock().base().is_some()
+        self.lock().target.base().is_some()
     }
 
     /// Gives up the queued changes that wait for this draft's data. The caller is about to discard

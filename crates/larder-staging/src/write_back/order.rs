@@ -14,8 +14,8 @@ const COMMIT_DIRECTORIES: [&str; 3] = [DELTA_LOG, ".hoodie", "_versions"];
 
 impl DraftState {
     pub(crate) fn is_ordered(&self) -> bool {
-        let is_append = self.stored.is_some() && self.edits.edited <= self.bytes.saved;
-        let discards_data = self.base().is_some() && !is_append;
+        let is_append = self.target.stored().is_some() && self.edits.edited <= self.bytes.saved;
+        let discards_data = self.target.base().is_some() && !is_append;
         discards_data || is_marker(self.path.key.as_str(), self.stat.length)
     }
 }

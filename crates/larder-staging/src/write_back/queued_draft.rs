@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use larder_client::{Grant, QueuePermit};
 use larder_core::{
-    Error, FileStatus, Path, Result, Version,
+    Error, FileStatus, Path, Result,
     request::{Wait, waiting},
 };
 
@@ -18,6 +18,7 @@ use crate::{
     draft::{DataSource, Draft, DraftState},
     phase::Phase,
     staging::{Completeness, StagedFile},
+    upload_target::{NewName, TargetEvent},
     writer::user_of,
 };
 
@@ -43,7 +44,7 @@ impl Draft {
         }
         state.recorded = Some(Completeness::Whole);
         // The upload's precondition follows from the draft's base.
-        self.confirm_claim(&mut state);
+        state.target.apply(TargetEvent::Named);
         state.keep_permit(&permit);
         true
     }
@@ -63,7 +64,7 @@ impl Draft {
         let state = self.lock();
         let now = self.staging.filesystem.clock().elapsed();
         let is_fresh = |it: &QueuedClose| now < it.ticket.queued_at() + PERMIT_AGE_MAX;
-        !state.is_late && state.queued.first().is_some_and(is_fresh)
+        !state.target.is_late() && state.queued.first().is_some_and(is_fresh)
     }
 
     /// Returns whether `found` has the version of the draft's base, but was stored after the draft
@@ -71,7 +72,7 @@ impl Draft {
     pub(crate) fn is_overtaken_by(&self, found: &FileStatus) -> bool {
         let state = self.lock();
         let time = state.queue_place().filter(|it| it.is_ordered).and_then(|it| it.time);
-        state.base() == Some(&found.version)
+        state.target.base() == Some(&found.version)
             && time.is_some_and(|it| is_written_after(found, it.to_system_time()))
     }
 
@@ -115,7 +116,7 @@ impl Draft {
             }
             others.await
         };
-        earlier.await.inspect_err(|_| self.lock().is_late = true)
+        earlier.await.inspect_err(|_| self.lock().target.apply(TargetEvent::Failed))
     }
 
     /// Returns whether the store knows nothing of the draft, and no queued change waits for it.
@@ -123,8 +124,7 @@ impl Draft {
     pub fn is_local(&self) -> bool {
         let state = self.lock();
         let is_free = |it: &QueuedClose| !it.ticket.has_follower(&[]);
-        state.stored.is_none()
-            && !state.is_stored_uncertain
+        !state.target.may_be_stored()
             && !state.has_dropped_parts()
             && state.queued.first().is_none_or(is_free)
     }
@@ -134,7 +134,7 @@ impl Draft {
     pub fn may_be_superseded_by(&self, other: &Self) -> bool {
         let Some((_, successors)) = other.queue_entries() else { return !self.is_queued() };
         let state = self.lock();
-        let is_untried = state.attempt.or(state.inherited_attempt).is_none() && !state.is_late;
+        let is_untried = state.target.attempt().is_none() && !state.target.is_late();
         let is_free =
             |it: &Ticket| (is_untried || it.is_rejected()) && !it.has_follower(&successors);
         state.queued.first().is_none_or(|it| is_free(&it.ticket))
@@ -149,16 +149,14 @@ impl Draft {
         }
     }
 
-    /// Moves a [local](Self::is_local) draft to `path`, where the store has the version `replaces`.
-    pub fn rename_locally(&self, renamer: &Grant, path: Path, replaces: Option<Version>) {
+    /// Moves a [local](Self::is_local) draft to `path`.
+    pub fn rename_locally(&self, renamer: &Grant, path: Path, name: NewName) {
         let mut state = self.lock();
-        state.is_overwrite = true;
+        state.target.apply(TargetEvent::RenamedLocally(name));
         if state.is_queued() {
-            self.confirm_claim(&mut state);
+            state.target.apply(TargetEvent::Named);
         }
         state.path = path;
-        state.is_stored_uncertain = replaces.is_some();
-        state.replaces = replaces;
         state.user = user_of(renamer);
         state.restart_streaming();
         for QueuedClose { ticket, .. } in &state.queued {
@@ -173,7 +171,8 @@ impl Draft {
         let state = self.lock();
         let Some(QueuedClose { ticket, .. }) = state.queued.first() else { return false };
         let waited = self.staging.filesystem.clock().elapsed().saturating_sub(ticket.queued_at());
-        let is_newer = state.is_overwrite && is_written_before(found, self.staging.now() - waited);
+        let is_newer =
+            state.target.began_empty() && is_written_before(found, self.staging.now() - waited);
         if is_newer {
             ticket.move_to(QueuePlace { is_ordered: true, ..ticket.place() });
         }
@@ -217,21 +216,21 @@ impl Draft {
     /// A backing file can change at any time, and one with dropped parts can't be recovered. After
     /// a failed save, the next close should report the outcome.
     fn may_be_queued(&self, state: &DraftState, staged: &StagedFile) -> bool {
-        let is_tried = state.is_late || state.attempt.or(state.inherited_attempt).is_some();
+        let is_tried = state.target.is_late() || state.target.attempt().is_some();
         matches!(state.phase, Phase::Creating | Phase::Linked)
             && !state.bytes.are_saved()
             && !(is_tried || state.is_saving_in_background || state.is_incomplete())
             && !(staged.has_dropped_parts() || staged.is_backing())
-            && self.claim.check_writable(&state.path).is_ok()
+            && !state.has_lost_name()
             && self.check_not_lost(state).is_ok()
     }
 
     /// Includes what was appended since the last close. If an upload has begun without it, that
     /// must still end the earlier entry, or a barrier could wait for a busy log forever.
     fn add_appends(&self, state: &mut DraftState) {
-        let DraftState { queued, bytes, stat, attempt, .. } = state;
+        let DraftState { queued, bytes, stat, target, .. } = state;
         let Some(last) = queued.last_mut().filter(|it| it.changes < bytes.made) else { return };
-        if attempt.is_some_and(|sent| sent.length >= last.length) {
+        if target.own_attempt().is_some_and(|sent| sent.length >= last.length) {
             let place = last.ticket.queue.last_place(false);
             self.join_queue(state, place);
         } else {
@@ -248,7 +247,7 @@ impl DraftState {
     fn keep_permit(&mut self, permit: &QueuePermit) {
         for QueuedClose { ticket, .. } in &self.queued {
             ticket.keep(vec![permit.clone()]);
-            self.creation = None;
+            self.name_claim = None;
         }
     }
 

@@ -11,7 +11,7 @@ use larder_client::{message::ListRequest, move_lock::MoveGuard, write::Precondit
 use larder_core::{
     Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result, UnixMillis,
 };
-use larder_staging::{ClaimState, Draft, StatFields, name_conflict};
+use larder_staging::{Creation, Draft, StatFields, name_conflict};
 use rustix::fs::OFlags;
 
 use crate::{
@@ -63,36 +63,35 @@ impl Vfs {
         }
         let bulk = &self.resolver.bulk;
         let is_unpacking = |into| bulk.record_file(current_caller(), into, self.context.elapsed());
-        let claim = match if_exists {
-            _ if reserves => ClaimState::Overwrite,
-            IfExists::Replace => ClaimState::Overwrite,
-            IfExists::Open if self.is_unused_in_queued(&location) => ClaimState::OpenOrCreate,
+        let creation = match if_exists {
+            _ if reserves => None,
+            IfExists::Replace => None,
+            IfExists::Open if self.is_unused_in_queued(&location) => Some(Creation::OpenOrCreate),
             IfExists::Open => match self.versions.begin_writing(&location.file).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => ClaimState::OpenOrCreate,
+                Err(error) if error.kind() == ErrorKind::NotFound => Some(Creation::OpenOrCreate),
                 opened => return opened,
             },
-            _ if is_random => ClaimState::RandomName,
+            _ if is_random => Some(Creation::RandomName),
             // The lock's previous holder may have taken the name since its lookup.
             _ if lock.is_some()
                 && Box::pin(self.resolver.resolve_stored(&location)).await.is_ok() =>
             {
                 self.check_unused(&location).await?;
-                ClaimState::Exclusive
+                Some(Creation::Exclusive)
             }
             _ if self.names.writes_back(file).await || is_unpacking(&location.directory) => {
-                ClaimState::RandomName
+                Some(Creation::RandomName)
             }
             IfExists::Fail => {
                 self.namespace.check_absent(file).await?;
-                ClaimState::Exclusive
+                Some(Creation::Exclusive)
             }
         };
         if !is_exclusive {
             lock = Box::pin(self.lock_new_file(&location, is_a_directory)).await?;
         }
         self.names.write_probe.check(&location.file).await?;
-        let draft = self.new_draft(&location, permissions)?;
-        draft.claim.set(claim);
+        let draft = self.new_draft(&location, permissions, creation)?;
         draft.hold_name(lock);
         if reserves {
             Box::pin(self.names.reserve_name(&draft)).await?;
@@ -108,11 +107,16 @@ impl Vfs {
         Ok(draft)
     }
 
-    fn new_draft(&self, location: &EntryLocation<'_>, permissions: u16) -> Result<Draft> {
+    fn new_draft(
+        &self,
+        location: &EntryLocation<'_>,
+        permissions: u16,
+        creation: Option<Creation>,
+    ) -> Result<Draft> {
         let EntryLocation { drafts, directory, file, .. } = location;
         let modified = self.context.now();
         let stat = StatFields { length: 0, permissions: permissions & 0o777, modified };
-        let draft = Draft::create(&drafts.staging, &current_grant(), file.clone(), stat)?;
+        let draft = Draft::create(&drafts.staging, &current_grant(), file.clone(), stat, creation)?;
         draft.set_ownership(self.names.new_ownership(directory, InodeKind::File, permissions));
         Ok(draft)
     }
@@ -173,7 +177,7 @@ impl Vfs {
         // The time tells a repeat whether the file is its own.
         let time = UnixMillis::from_system_time(draft.stat().modified).0.cast_unsigned();
         if draft.stored().is_none() {
-            draft.claim.set(ClaimState::Exclusive);
+            draft.make_exclusive();
         } else if begun != Some(time) {
             return Err(name_conflict(&draft.path()));
         }

@@ -164,7 +164,7 @@ impl Vfs {
         if let Some(Inode::Draft(draft)) = self.names.inodes.get(number).as_deref() {
             let _lock = draft.operation_lock.lock().await;
             if draft.path() == *path && draft.stored_status().is_some_and(|it| is_same(&it)) {
-                draft.rename(&current_grant(), path.clone(), Some(now), None);
+                draft.move_to(&current_grant(), path.clone(), Some(now));
             }
             return;
         }

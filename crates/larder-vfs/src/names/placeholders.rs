@@ -8,7 +8,7 @@
 //! A placeholder is an exception to the rule that only finished writes reach a store.
 
 use larder_core::{ErrorKind, Path, Result};
-use larder_staging::Draft;
+use larder_staging::{Draft, NewName};
 
 use super::tree::Names;
 use crate::request::{current_grant, current_request};
@@ -31,7 +31,8 @@ impl Names {
         self.context.requests.begin(current_request(), draft.id);
         let created = self.namespace.filesystem.create_placeholder(&grant, &path, draft.id).await;
         // The draft replaces the placeholder as if it had been renamed over it.
-        let reserved = created.map(|it| draft.rename(&grant, path.clone(), None, Some(it.version)));
+        let reserved = created
+            .map(|it| draft.rename(&grant, path.clone(), NewName::Replacing(Some(it.version))));
         if let Err(error) = &reserved {
             draft.detach();
             if !matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Denied) {

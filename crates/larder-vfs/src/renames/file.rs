@@ -11,7 +11,7 @@ use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Result, StoreKind, Version, attribute::field,
     link::EntryOperation,
 };
-use larder_staging::{ClaimState, Draft, name_conflict};
+use larder_staging::{Draft, NewName, name_conflict};
 
 use super::{local::is_local_rename, state::Renames};
 use crate::{
@@ -156,7 +156,6 @@ impl Renames {
         if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
             return Ok(());
         }
-        let claim = if only_if.is_some() { ClaimState::Exclusive } else { ClaimState::Overwrite };
         let mut request = None;
         if let Some((status, attributes)) = draft.copy_source() {
             // Keep the stored attributes if the draft's next upload will replace the copy anyway.
@@ -171,22 +170,24 @@ impl Renames {
                 match self.namespace.copy(request).await {
                     // Another writer has replaced or removed the draft's base.
                     Err(error) if is_outdated(&error) && draft.has_unsaved_data() => {}
-                    copied => return copied.map(|receipt| (Some(receipt.copy), None)),
+                    copied => return copied.map(|receipt| NewName::Copied(receipt.copy)),
                 }
             }
             if only_if.is_some() {
-                self.namespace.check_absent(&to.file).await?;
+                return self.namespace.check_absent(&to.file).await.map(|()| NewName::Unused);
             }
-            Ok((None, self.namespace.replaced_version(&to.file).await?))
+            Ok(NewName::Replacing(self.namespace.replaced_version(&to.file).await?))
         };
-        let (stored, replaces) = self.replacing(to, copy).await?;
+        let name = self.replacing(to, copy).await?;
         let base = draft.stored_status();
-        let versions = draft.stored().zip(stored.as_ref().map(|it| it.version.clone()));
+        let versions = match &name {
+            NewName::Copied(copy) => draft.stored().map(|of| (of, copy.version.clone())),
+            NewName::Unused | NewName::Replacing(_) => None,
+        };
         versions.iter().for_each(|(of, copy)| self.names.record_copy(draft.number, of, copy));
 
         from.drafts.remove(draft);
-        draft.claim.set(if stored.is_some() { ClaimState::Overwrite } else { claim });
-        draft.rename(&current_grant(), to.file.clone(), stored, replaces);
+        draft.rename(&current_grant(), to.file.clone(), name);
         if let Some(attributes) = &attributes {
             draft.copied_with(attributes);
         }
@@ -212,7 +213,7 @@ impl Renames {
         let copied = draft.saved_version().map(|it| it.version);
         let removed = self.names.remove_moved(&from.file, moved, copied.as_ref()).await;
         if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
-            draft.rename(&current_grant(), draft.path(), base, None);
+            draft.move_to(&current_grant(), draft.path(), base);
             from.drafts.displace(draft);
         }
         removed

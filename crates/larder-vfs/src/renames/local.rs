@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use larder_client::write::Precondition;
 use larder_core::{Result, Version, optional};
-use larder_staging::{ClaimState, Draft, name_conflict};
+use larder_staging::{Draft, NewName, name_conflict};
 
 use super::{file::content_type_of, state::Renames};
 use crate::{
@@ -41,17 +41,13 @@ impl Renames {
         let find_replaced = async {
             match self.stored_version_at(to).await? {
                 Some(_) if only_if.is_some() => Err(name_conflict(&to.file)),
-                version => Ok(version),
+                None if only_if.is_some() => Ok(NewName::Unused),
+                version => Ok(NewName::Replacing(version)),
             }
         };
-        let replaces = self.replacing(to, find_replaced).await?;
+        let name = self.replacing(to, find_replaced).await?;
         from.drafts.remove(draft);
-        draft.claim.set(if only_if.is_some() {
-            ClaimState::Exclusive
-        } else {
-            ClaimState::Overwrite
-        });
-        draft.rename_locally(&current_grant(), to.file.clone(), replaces);
+        draft.rename_locally(&current_grant(), to.file.clone(), name);
         to.drafts.insert(draft);
         Ok(())
     }

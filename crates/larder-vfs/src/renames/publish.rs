@@ -50,7 +50,7 @@ impl Renames {
             if !has_data || !self.handles.is_written_by(draft, renamer.process()) {
                 return Ok(false);
             }
-            let may_go_on = draft.stored().is_none() && !draft.claim.is_exclusive();
+            let may_go_on = draft.stored().is_none() && !draft.is_exclusive();
             if may_go_on
                 && only_if.is_none()
                 && self.namespace.replaced_version(&to.file).await?.is_some()

@@ -140,7 +140,7 @@ pub(super) fn move_draft(
         if let Some(replaced) = drafts.get(&to) {
             drafts.displace(&replaced);
         }
-        draft.rename(writer, to, stored, None);
+        draft.move_to(writer, to, stored);
         drafts.insert(draft);
         draft.reopen(writer);
     }

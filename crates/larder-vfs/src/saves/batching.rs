@@ -26,7 +26,7 @@ impl RsyncFiles {
     /// Remembers the file that is about to be saved through `handle`, if it is one of them.
     pub(super) fn record(&self, handle: &DraftHandle) {
         let path = handle.draft.path();
-        if handle.draft.claim.is_exclusive()
+        if handle.draft.is_exclusive()
             && has_temporary_name(&path)
             && handle.opener.program() == "rsync"
         {

@@ -60,7 +60,7 @@ impl SavePipeline {
             return;
         }
         let path = &draft.path();
-        let change = match draft.claim.is_exclusive() {
+        let change = match draft.is_exclusive() {
             true => Change::CreateExclusively(path),
             false => Change::Create(path),
         };

@@ -37,7 +37,7 @@ impl SavePipeline {
         let before = draft.stored();
         let is_copy = draft.has_only_metadata_changes();
         let modified = draft.stat().modified;
-        let was_exclusive = draft.claim.is_exclusive();
+        let was_exclusive = draft.is_exclusive();
         let has_permit = draft.has_fresh_permit();
         let saved = match self.check_not_hidden(draft, trigger).await {
             Ok(()) => draft.save(&current_grant(), trigger).await,
@@ -141,7 +141,7 @@ impl SavePipeline {
             drafts.remove(draft);
             return Ok(());
         }
-        let is_empty = draft.claim.is_lost_empty();
+        let is_empty = draft.has_lost_name_early();
         // Without `O_EXCL`, a program expects no conflict and may ignore the error.
         if !was_exclusive && !is_empty {
             draft.keep_lost_data(reason);
