@@ -17,6 +17,7 @@ use crate::{
     journal_field,
     phase::{Event, Phase},
     staging::{Completeness, StagedFile},
+    upload_target::Conflict,
 };
 
 pub(crate) const KILLED: &str = "the program that was rewriting it was killed";
@@ -149,13 +150,17 @@ impl DraftState {
 
     /// Fails if data was written after the draft was abandoned, since it will never be uploaded.
     pub(crate) fn check_not_abandoned(&self) -> Result<()> {
-        if matches!(self.phase, Phase::Abandoned(made) if made < self.bytes.made) {
-            return Err(Error::unavailable(format!(
-                "{} was kept aside instead of being uploaded; `larder status` shows why and where",
-                self.path
-            )));
+        if !matches!(self.phase, Phase::Abandoned(made) if made < self.bytes.made) {
+            return Ok(());
         }
-        Ok(())
+        let message = format!(
+            "{} was kept aside instead of being uploaded; `larder status` shows why and where",
+            self.path
+        );
+        Err(match self.target.conflict() {
+            Some(Conflict::BaseChanged) => Error::stale(message).permanent(),
+            _ => Error::unavailable(message),
+        })
     }
 
     fn is_rewrite(&self) -> bool {
