@@ -108,6 +108,10 @@ impl Drafts {
 
     /// Inserts a draft of a previous process. Of several with one path, an unsaved one gets it.
     pub(crate) fn restore_linked(&self, draft: &Arc<Draft>) {
+        self.discard_superseded(draft);
+        if !draft.is_linked() {
+            return;
+        }
         let known = self.get(&draft.path());
         if draft.lock().phase == Phase::Displaced || (known.is_some() && draft.is_saved()) {
             draft.lock().phase.apply(Event::Displace);
@@ -119,7 +123,30 @@ impl Drafts {
         self.insert(draft);
     }
 
-    /// Inserts `draft` under its current path, for example after a rename.
+    /// Of `draft` and the draft that has its path, discards the one that the other was being
+    /// renamed over when a previous process ended.
+    pub(crate) fn discard_superseded(&self, draft: &Draft) {
+        match self.get(&draft.path()) {
+            Some(known) if known.is_queued_after(draft) => draft.detach(),
+            Some(known) if draft.is_queued_after(&known) => {
+                self.remove(&known);
+                known.detach();
+            }
+            _ => {}
+        }
+    }
+
+    /// Moves `draft` from its `old` path to its current one, in one step for barriers.
+    pub fn on_renamed(&self, draft: &Arc<Draft>, old: &Path) {
+        let mut by_path = self.by_path.write();
+        if by_path.get(old).is_some_and(|known| Arc::ptr_eq(known, draft)) {
+            by_path.remove(old);
+        }
+        self.displaced.lock().retain(|known| !Arc::ptr_eq(known, draft));
+        by_path.insert(draft.path(), Arc::clone(draft));
+    }
+
+    /// Inserts `draft` under its current path.
     pub fn insert(&self, draft: &Arc<Draft>) {
         self.by_path.write().insert(draft.path(), Arc::clone(draft));
     }

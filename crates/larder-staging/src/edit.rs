@@ -238,13 +238,23 @@ impl Draft {
         Ok(Some(staged))
     }
 
-    /// Rewrites the on-disk record, if there is one. The change that it describes has happened, so
-    /// a failure is only logged. An outdated record leads to an upload only if its version is
-    /// current.
+    /// Rewrites the on-disk record, if there is one. Whoever acknowledges a change that the store
+    /// does not have calls this first.
+    ///
+    /// Fails if the staging disk does.
+    pub(crate) fn write_record(&self, state: &DraftState) -> Result<()> {
+        match (&state.source, state.recorded) {
+            (DataSource::Staged(staged), Some(completeness)) => {
+                staged.put_record(&self.record(state, completeness))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Self::write_record`], after a change in the store, so a failure is only logged. An
+    /// outdated record leads to an upload only if its version is current.
     pub(crate) fn update_record(&self, state: &DraftState) {
-        if let (DataSource::Staged(staged), Some(completeness)) = (&state.source, state.recorded)
-            && let Err(error) = staged.put_record(&self.record(state, completeness))
-        {
+        if let Err(error) = self.write_record(state) {
             let path = &state.path;
             tracing::warn!(%path, %error, "failed to update the record of a written file");
         }

@@ -52,13 +52,7 @@ impl Draft {
     ///
     /// Fails if the staging disk does.
     pub fn record_metadata(&self) -> Result<()> {
-        let state = self.lock();
-        match (&state.source, state.recorded) {
-            (DataSource::Staged(staged), Some(completeness)) => {
-                staged.put_record(&self.record(&state, completeness))
-            }
-            _ => Ok(()),
-        }
+        self.write_record(&self.lock())
     }
 
     /// Bases the unsaved data on `copy`, which has the bytes of `base` and other metadata. The

@@ -137,15 +137,18 @@ impl Drafts {
                 }));
                 continue;
             }
-            let (draft, duplicate) =
-                self.get_or_insert(Draft::recover(&self.staging, &staged, &record)?);
+            let draft = Draft::recover(&self.staging, &staged, &record)?;
+            self.discard_superseded(&draft);
+            if !draft.is_linked() {
+                continue;
+            }
+            let (draft, duplicate) = self.get_or_insert(draft);
             if duplicate.is_some() {
                 let reason = "another file was written under its name";
                 self.staging.keep_aside(&staged, &record.path, reason);
                 continue;
             }
-            if let Some(place) = record.queued {
-                draft.join_queue(&mut draft.lock(), place);
+            if draft.is_queued() {
                 continue;
             }
             // Block background uploads until the store's current version is known.
@@ -227,6 +230,9 @@ impl Draft {
         state.edits.unsaved = ChangeSet::unmergeable();
         state.progress.since = bytes.modified().map_err(|error| staged.failed(error))?;
         state.recorded = Some(record.extent);
+        if let Some(place) = record.queued {
+            draft.join_queue(&mut state, place);
+        }
         drop(state);
         Ok(draft)
     }

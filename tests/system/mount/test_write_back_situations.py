@@ -281,8 +281,7 @@ def test_the_mount_is_usable_before_a_backlog_is_uploaded(unmounted, restart, co
     assert lake.texts() == {"stored": "old", "new": "urgent"}
     assert waiting(lake.larder)["files"]["count"] == count
     lake.proxy.faults()
-    # A refusal that is still on its way fails the first barrier.
-    until(lambda: error_of(sync, lake.root) is None)
+    sync(lake.root)
     assert settled(lake.larder) == {}
     assert lake.stored() == backlog | {"stored": b"old", "new": b"urgent"}
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How a draft enters its mount's upload queue, changes while it is there, and leaves it.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{mem::replace, ops::Range, sync::Arc, time::Duration};
 
 use larder_client::{Grant, QueuePermit};
 use larder_core::{
@@ -17,7 +17,7 @@ use crate::{
     change_set::EditKind,
     draft::{DataSource, Draft, DraftState},
     phase::Phase,
-    staging::{Completeness, StagedFile},
+    staging::{Completeness, DraftRecord, StagedFile},
     upload_target::{NewName, TargetEvent},
     writer::user_of,
 };
@@ -27,9 +27,9 @@ impl Draft {
     pub fn enqueue(&self, permit: QueuePermit) -> bool {
         let mut state = self.lock();
         if state.is_queued() {
-            self.add_appends(&mut state);
+            let is_recorded = self.add_appends(&mut state).is_ok();
             state.keep_permit(&permit);
-            return true;
+            return is_recorded;
         }
         let DataSource::Staged(staged) = state.source.clone() else { return false };
         if !self.may_be_queued(&state, &staged) {
@@ -149,20 +149,41 @@ impl Draft {
         }
     }
 
-    /// Moves a [local](Self::is_local) draft to `path`.
-    pub fn rename_locally(&self, renamer: &Grant, path: Path, name: NewName) {
+    /// Moves a [local](Self::is_local) draft to `path`, and to the tail of its queue.
+    ///
+    /// Fails without any effect if the staging disk can't record that.
+    pub fn rename_locally(&self, renamer: &Grant, path: Path, name: NewName) -> Result<()> {
         let mut state = self.lock();
+        let old_target = state.target.clone();
+        let old_path = replace(&mut state.path, path);
+        let old_user = replace(&mut state.user, user_of(renamer));
         state.target.apply(TargetEvent::RenamedLocally(name));
         if state.is_queued() {
             state.target.apply(TargetEvent::Named);
         }
-        state.path = path;
-        state.user = user_of(renamer);
-        state.restart_streaming();
-        for QueuedClose { ticket, .. } in &state.queued {
-            ticket.move_to(ticket.queue.last_place(state.is_ordered()));
+        let last_place = |it: &QueuedClose| it.ticket.queue.last_place(state.is_ordered());
+        let places = Vec::from_iter(state.queued.iter().map(last_place));
+        if let (DataSource::Staged(staged), Some(completeness)) = (&state.source, state.recorded)
+            && let Err(error) = staged.put_record(&DraftRecord {
+                queued: places.first().copied(),
+                ..self.record(&state, completeness)
+            })
+        {
+            state.target = old_target;
+            state.path = old_path;
+            state.user = old_user;
+            return Err(error);
         }
-        self.update_record(&state);
+        state.queued.iter().zip(places).for_each(|(it, place)| it.ticket.move_to(place));
+        state.restart_streaming();
+        Ok(())
+    }
+
+    /// Returns whether both drafts are queued, and this one was queued later. If they have one
+    /// path, a crash has interrupted the rename of this draft over the `other`.
+    pub(crate) fn is_queued_after(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|it| it.lock().queue_place().map(|it| it.sequence));
+        other.is_some() && own > other
     }
 
     /// Returns whether a queued draft that is meant to overwrite any file is newer than `found`.
@@ -227,9 +248,11 @@ impl Draft {
 
     /// Includes what was appended since the last close. If an upload has begun without it, that
     /// must still end the earlier entry, or a barrier could wait for a busy log forever.
-    fn add_appends(&self, state: &mut DraftState) {
+    fn add_appends(&self, state: &mut DraftState) -> Result<()> {
         let DraftState { queued, bytes, stat, target, .. } = state;
-        let Some(last) = queued.last_mut().filter(|it| it.changes < bytes.made) else { return };
+        let Some(last) = queued.last_mut().filter(|it| it.changes < bytes.made) else {
+            return Ok(());
+        };
         if target.own_attempt().is_some_and(|sent| sent.length >= last.length) {
             let place = last.ticket.queue.last_place(false);
             self.join_queue(state, place);
@@ -238,7 +261,7 @@ impl Draft {
             last.changes = bytes.made;
             last.length = stat.length;
         }
-        self.update_record(state);
+        self.write_record(state)
     }
 }
 

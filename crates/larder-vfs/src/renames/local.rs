@@ -38,18 +38,18 @@ impl Renames {
             draft.inherit_delay(&replaced);
         }
         self.context.requests.record_moved(current_request(), None);
-        let find_replaced = async {
-            match self.stored_version_at(to).await? {
-                Some(_) if only_if.is_some() => Err(name_conflict(&to.file)),
-                None if only_if.is_some() => Ok(NewName::Unused),
-                version => Ok(NewName::Replacing(version)),
-            }
+        // The replaced draft keeps its record until this one's names it, or a crash would lose it.
+        let rename = async {
+            let name = match self.stored_version_at(to).await? {
+                Some(_) if only_if.is_some() => return Err(name_conflict(&to.file)),
+                None if only_if.is_some() => NewName::Unused,
+                version => NewName::Replacing(version),
+            };
+            draft.rename_locally(&current_grant(), to.file.clone(), name)?;
+            to.drafts.on_renamed(draft, &from.file);
+            Ok(())
         };
-        let name = self.replacing(to, find_replaced).await?;
-        from.drafts.remove(draft);
-        draft.rename_locally(&current_grant(), to.file.clone(), name);
-        to.drafts.insert(draft);
-        Ok(())
+        self.replacing(to, rename).await
     }
 
     /// Asks the store only if the cached lookup finds a file.
