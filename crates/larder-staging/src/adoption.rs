@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     change_set::ChangeSet,
-    draft::{ChangeCounter, DataSource, Draft, DraftState, OpenMode, StatFields, StoredFile},
+    draft::{ChangeCounter, DataSource, Draft, DraftState, OpenMode, StoredFile},
     drafts::Drafts,
     journal_field,
     mount_journal::{JournalField, Record, RecordKind},
@@ -22,6 +22,7 @@ use crate::{
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging, read_record},
+    stat::StatFields,
     upload_target::{NameRule, TargetEvent, TargetRecord},
 };
 
@@ -99,7 +100,6 @@ journal_field!(struct DraftSnapshot {
     recorded, rewrite, abandoned, user, since, is_linked, is_retired, is_reserved,
     is_stored_uncertain, is_being_created, location, additions,
 });
-journal_field!(struct StatFields { length, permissions, modified });
 journal_field!(struct ChangeCounter { made, saved });
 journal_field!(
     enum OpenMode {

@@ -10,7 +10,7 @@
 //! sequentially. Concurrent writes may modify the part that has already been read, or append beyond
 //! the uploaded length. Writes to the unread part wait until it has been read.
 
-use std::{ops::Range, sync::Arc, time::SystemTime};
+use std::{ops::Range, sync::Arc};
 
 use larder_client::{FileHandle, Grant, LinkRequest};
 use larder_core::{Attributes, Error, FileStatus, Path, Result, StoreKind, Version, identity};
@@ -28,6 +28,7 @@ use crate::{
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging},
+    stat::StatFields,
     streaming::{LastWrite, Streaming},
     upload_target::{Creation, NewName, TargetEvent, UploadTarget},
     write_back::QueuedClose,
@@ -87,17 +88,6 @@ pub struct StoredFile {
     pub handle: FileHandle,
     /// Limits the mount's reads that wait for the store.
     pub read_permits: Arc<Semaphore>,
-}
-
-/// The attributes of a file that `stat` reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StatFields {
-    /// The length in bytes.
-    pub length: u64,
-    /// The nine permission bits.
-    pub permissions: u16,
-    /// The modification time.
-    pub modified: SystemTime,
 }
 
 /// Counts the changes made to a draft, and how many of them have been saved to the store.

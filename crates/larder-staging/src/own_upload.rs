@@ -17,8 +17,9 @@ use larder_core::{
 use tokio::task::spawn_blocking;
 
 use crate::{
-    draft::{DataSource, Draft, StatFields},
+    draft::{DataSource, Draft},
     staging::{CHUNK, StagedFile, Staging},
+    stat::StatFields,
 };
 
 /// The coarsest resolution of modification times among file systems.

@@ -10,10 +10,9 @@ use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result};
 
 use crate::{
     change_set::{ChangeSet, add_range},
-    draft::{
-        DataSource, Draft, DraftState, MergedAccess, StatFields, StoredFile, attributes_to_keep,
-    },
+    draft::{DataSource, Draft, DraftState, MergedAccess, StoredFile, attributes_to_keep},
     rewrite::KILLED,
+    stat::StatFields,
     upload_target::TargetEvent,
 };
 

@@ -18,10 +18,11 @@ use larder_core::{Path, PosixMetadata, Result, TaskKind, Version};
 
 use crate::{
     change_set::ChangeSet,
-    draft::{DataSource, Draft, StatFields},
+    draft::{DataSource, Draft},
     drafts::Drafts,
     journal::{DirectoryRename, RenameJournal},
     staging::{Completeness, DraftRecord, StagedFile, Staging, failed, label_of},
+    stat::StatFields,
     upload::RELOCATED,
     upload_target::{TargetEvent, UploadTarget},
     write_back::adopt_synced_queue,

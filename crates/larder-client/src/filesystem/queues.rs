@@ -31,8 +31,8 @@ impl Filesystem {
         self.mounts.recall_except(own, scope)
     }
 
-    /// Like [`Self::recall`], before `directory` is removed or replaced. Also fails if a silent node
-    /// has announced a queue there.
+    /// Like [`Self::recall`], before `directory` is removed or replaced. Also fails if a silent
+    /// node has announced a queue there.
     pub fn recall_for_removal(
         &self,
         own: Option<&dyn QueuedUploads>,

@@ -2,8 +2,8 @@
 //! What the upload of a draft may replace. This alone decides whether another writer's file, or the
 //! draft's own data, can be lost.
 //!
-//! `state` has the states and their transitions. Everything else asks an [`UploadTarget`], or applies a
-//! [`TargetEvent`] to it. `record` is its form in the mount journal.
+//! `state` has the states and their transitions. Everything else asks an [`UploadTarget`], or
+//! applies a [`TargetEvent`] to it. `record` is its form in the mount journal.
 
 mod record;
 mod state;

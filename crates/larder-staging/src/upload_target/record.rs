@@ -4,7 +4,7 @@
 use larder_core::{FileStatus, Version};
 
 use super::state::{Base, Conflict, Creation, LastUpload, Replaces, UploadTarget};
-use crate::{draft::StatFields, journal_field};
+use crate::{journal_field, stat::StatFields};
 
 /// The fields of a draft's journal record that make up its target.
 #[derive(Debug)]

@@ -10,15 +10,16 @@
 //!     └──────────────────────── Reserved ───────────────────────────┘
 //! ```
 //!
-//! Each of them can become `Lost`, which is not uploaded to that name. A late or queued upload replaces only
-//! its base even in `Anything`, because its program may have been run again elsewhere.
+//! Each of them can become `Lost`, which is not uploaded to that name. A late or queued upload
+//! replaces only its base even in `Anything`, because its program may have been run again
+//! elsewhere.
 
 use std::mem::take;
 
 use larder_client::write::Precondition;
 use larder_core::{FileStatus, Version};
 
-use crate::draft::StatFields;
+use crate::stat::StatFields;
 
 /// What the upload of a draft may replace, and what is known of its last upload.
 #[derive(Debug, Clone, Default, PartialEq)]

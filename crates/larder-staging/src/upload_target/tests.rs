@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use larder_core::{FileStatus, UnixMillis, Version};
 
 use super::{Conflict, Creation, NewName, TargetEvent as On, TargetRecord, UploadTarget};
-use crate::draft::StatFields;
+use crate::stat::StatFields;
 
 fn status(version: &str) -> FileStatus {
     let version = Version::new(version);
