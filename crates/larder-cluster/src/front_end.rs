@@ -22,10 +22,10 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::graceful::GracefulShutdown,
 };
-use larder_client::{Filesystem, rights::ReplicatedKeyStore};
+use larder_client::Filesystem;
 use larder_core::{Error, Result, TaskKind, background::spawn_service, request::inherit};
 use larder_protocol::wire::{
-    job::JobUpdateListener,
+    job::FileListSource,
     peer::{PeerRequest, PeerService},
 };
 use larder_replication::Replicator;
@@ -47,9 +47,8 @@ use crate::{
     timing,
     tls::ClusterTls,
     wire::{
-        ASK, BATCH, BODY_PROOF, HELLO, Hello, JOB_FILES, JOBS, LOCKS, MOUNT_CHANGE, MOUNTS,
-        MountSource, PIECE, PROOF, PROTOCOL_NUMBER, READERS, REGISTER, REPLICATE, REQUEST_MAX,
-        UPLOADS, VIEW, number_in,
+        ASK, BATCH, BODY_PROOF, HELLO, Hello, JOB_FILES, LOCKS, MOUNT_CHANGE, MOUNTS, MountSource,
+        PIECE, PROOF, PROTOCOL_NUMBER, READERS, REPLICATE, REQUEST_MAX, UPLOADS, VIEW, number_in,
     },
 };
 
@@ -101,10 +100,8 @@ pub struct LocalServices {
     pub peer_service: Arc<dyn PeerService>,
     /// Answers messages about replicated state.
     pub replicator: Arc<Replicator>,
-    /// Receives job updates from releases without a replicator.
-    pub jobs: Arc<dyn JobUpdateListener>,
-    /// Exchanges access keys and purges with releases without a replicator.
-    pub key_store: Arc<ReplicatedKeyStore>,
+    /// Serves the file lists of jobs.
+    pub file_lists: Arc<dyn FileListSource>,
     /// Serves statistics, mounts and multipart uploads.
     pub delegated: Arc<dyn DelegatedRoutes>,
 }
@@ -292,9 +289,7 @@ impl PeerServer {
                     | ASK
                     | MOUNTS
                     | MOUNT_CHANGE
-                    | JOBS
                     | JOB_FILES
-                    | REGISTER
                     | REPLICATE
                     | VIEW
                     | UPLOADS
@@ -327,9 +322,8 @@ impl PeerServer {
                 BATCH => self.batches.serve(&body, &self.runtime),
                 MOUNTS => self.mounts(&body),
                 MOUNT_CHANGE => self.mount_question(body).await,
-                JOBS => self.jobs(&body),
                 JOB_FILES => self.job_files(&body).await,
-                REGISTER | REPLICATE => self.replicate(&path, &body).await,
+                REPLICATE => self.replicate(&body).await,
                 VIEW => self.view(&body).await,
                 UPLOADS | LOCKS => self.delegate(path.clone(), body, reply_proof.clone()).await,
                 _ => self.peer_request(&body).await,
@@ -376,22 +370,20 @@ impl PeerServer {
         Ok(Response::new(Either::Left(Full::from(answer.await.map_err(Error::from_join)??))))
     }
 
-    fn jobs(&self, body: &[u8]) -> Result<Response<Body>> {
-        self.services.jobs.on_update(parse(body)?);
-        json_response(&())
-    }
-
     async fn job_files(&self, body: &[u8]) -> Result<Response<Body>> {
-        let jobs = Arc::clone(&self.services.jobs);
+        let lists = Arc::clone(&self.services.file_lists);
         let request = parse(body)?;
         let part = TaskKind::Request
-            .spawn_on(&self.runtime, async move { jobs.file_list_part(request).await });
+            .spawn_on(&self.runtime, async move { lists.file_list_part(request).await });
         json_response(&part.await.map_err(Error::from_join)??)
     }
 
-    async fn replicate(&self, route: &str, body: &[u8]) -> Result<Response<Body>> {
+    async fn replicate(&self, body: &[u8]) -> Result<Response<Body>> {
+        let nodes = Arc::clone(&self.nodes);
+        let replicator = Arc::clone(&self.services.replicator);
+        let text: String = parse(body)?;
         let answer = TaskKind::Request
-            .spawn_on(&self.runtime, self.nodes.answer_sealed(&self.services, route, parse(body)?));
+            .spawn_on(&self.runtime, async move { nodes.answer_sealed(&replicator, &text).await });
         json_response(&answer.await.map_err(Error::from_join)??)
     }
 

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells jobs who the members are, fetches their file lists, and carries their updates to releases
-//! that have no replicator.
+//! Tells jobs who the members are, and fetches their file lists.
 
 use std::time::Duration;
 
@@ -9,15 +8,12 @@ use larder_core::Result;
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        job::{FileListRequest, JobPeers, JobUpdate, Voter},
+        job::{FileListRequest, JobPeers, Voter},
         peer::Peers,
     },
 };
 
-use crate::{
-    nodes::Cluster,
-    wire::{JOB_FILES, JOBS},
-};
+use crate::{nodes::Cluster, wire::JOB_FILES};
 
 #[async_trait]
 impl JobPeers for Cluster {
@@ -49,12 +45,6 @@ impl JobPeers for Cluster {
 
     fn instance(&self) -> u64 {
         self.members().about.instance
-    }
-
-    async fn send_update(&self, node: WorkerId, update: &JobUpdate) -> Result<()> {
-        let peer = self.peer(node)?;
-        let response = self.send(&self.client, &peer.address, JOBS, update);
-        self.while_alive(&peer, response).await
     }
 
     async fn fetch_file_list(&self, node: WorkerId, request: &FileListRequest) -> Result<String> {

@@ -2,24 +2,19 @@
 //! The transport of replicated state. Its messages contain secrets, so they are encrypted even if
 //! the connection is not.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use larder_async_trait::async_trait;
 use larder_client::rights::{
     self,
     key_store::{ForgottenNode, KeyStoreCluster},
 };
-use larder_core::{Error, Result, optional};
+use larder_core::{Error, Result};
 use larder_protocol::member::WorkerId;
-use larder_replication::{Message, Peer, Reply, Transport};
+use larder_replication::{Message, Peer, Replicator, Reply, Transport};
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
 
-use crate::{
-    front_end::LocalServices,
-    nodes::Cluster,
-    wire::{REGISTER, REPLICATE},
-};
+use crate::{nodes::Cluster, wire::REPLICATE};
 
 /// Timeout of the probe that checks whether an unreachable node has come back.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -72,15 +67,20 @@ impl Transport for Cluster {
         self.resolve_seeds().await
     }
 
-    async fn exchange(&self, address: &str, message: &Message) -> Result<Option<Reply>> {
-        let is_legacy = self.members().peers.values().any(|peer| {
-            peer.member.address == address && !peer.is_away && !peer.about.has_replicator
-        });
-        if is_legacy {
-            return Ok(None);
-        }
-        // The release of a node that has not answered a heartbeat yet is unknown.
-        optional(self.send_sealed(address, REPLICATE, message).await)
+    async fn exchange(&self, address: &str, message: &Message) -> Result<Reply> {
+        let known = self
+            .members()
+            .peers
+            .values()
+            .find(|it| it.member.address == address && !it.is_away)
+            .map(|it| it.member.id);
+        let message = self.seal(message)?;
+        let response = self.send::<String>(&self.client, address, REPLICATE, &message);
+        let response = match known {
+            Some(node) => self.while_alive(&self.peer(node)?, response).await,
+            None => response.await,
+        };
+        self.unseal(&response?)
     }
 }
 
@@ -94,30 +94,16 @@ impl KeyStoreCluster for Cluster {
         let records = self.forget_nodes(names).await?.into_iter();
         Ok(records.map(|it| ForgottenNode { id: it.id.to_string(), address: it.address }).collect())
     }
-
-    async fn exchange_legacy(&self, address: &str, message: Value) -> Result<Value> {
-        self.send_sealed(address, REGISTER, &message).await
-    }
 }
 
 impl Cluster {
-    /// Returns the work that answers a peer's message to `route`.
-    pub(crate) fn answer_sealed(
-        self: &Arc<Self>,
-        services: &LocalServices,
-        route: &str,
-        text: String,
-    ) -> impl Future<Output = Result<String>> + use<> {
-        let this = Arc::clone(self);
-        let is_legacy = route == REGISTER;
-        let replicator = Arc::clone(&services.replicator);
-        let key_store = Arc::clone(&services.key_store);
-        async move {
-            match is_legacy {
-                true => this.seal(&key_store.handle_legacy(this.unseal(&text)?).await?),
-                false => this.seal(&replicator.handle(this.unseal(&text)?).await),
-            }
-        }
+    /// Answers a peer's encrypted message.
+    pub(crate) async fn answer_sealed(
+        &self,
+        replicator: &Replicator,
+        text: &str,
+    ) -> Result<String> {
+        self.seal(&replicator.handle(self.unseal(text)?).await)
     }
 
     fn seal(&self, message: &impl Serialize) -> Result<String> {
@@ -127,26 +113,5 @@ impl Cluster {
     fn unseal<T: DeserializeOwned>(&self, text: &str) -> Result<T> {
         rights::unseal(&self.settings.key.derive(SECRET_PURPOSE), text)
             .ok_or_else(|| Error::unsupported("this version does not support the gossip message"))
-    }
-
-    async fn send_sealed<T: DeserializeOwned>(
-        &self,
-        address: &str,
-        path: &str,
-        message: &impl Serialize,
-    ) -> Result<T> {
-        let known = self
-            .members()
-            .peers
-            .values()
-            .find(|it| it.member.address == address && !it.is_away)
-            .map(|it| it.member.id);
-        let message = self.seal(message)?;
-        let response = self.send::<String>(&self.client, address, path, &message);
-        let response = match known {
-            Some(node) => self.while_alive(&self.peer(node)?, response).await,
-            None => response.await,
-        };
-        self.unseal(&response?)
     }
 }

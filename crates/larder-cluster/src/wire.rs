@@ -24,12 +24,8 @@ pub(crate) const MOUNTS: &str = "/v1/mounts";
 pub(crate) const MOUNT_CHANGE: &str = "/v1/mount-change";
 /// Route for all replicated state.
 pub(crate) const REPLICATE: &str = "/v1/replicate";
-/// Route for updates about jobs, to and from releases without [`REPLICATE`].
-pub(crate) const JOBS: &str = "/v1/jobs";
 /// Route for the file list of a job.
 pub(crate) const JOB_FILES: &str = "/v1/job-files";
-/// Route for access keys and purges, to and from releases without [`REPLICATE`].
-pub(crate) const REGISTER: &str = "/v1/register";
 /// Route for a node's statistics.
 pub(crate) const VIEW: &str = "/v1/view";
 /// Route for the messages of file locks.

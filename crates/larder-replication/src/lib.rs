@@ -28,8 +28,8 @@ mod transport;
 mod versioned_map;
 
 pub use confirmation::{Confirmation, describe_unconfirmed};
-pub use message::{Message, Reply, next_batch};
-pub use replica::{Fingerprints, LegacyProtocol, Record, Replica};
+pub use message::{Message, Reply};
+pub use replica::{Fingerprints, Record, Replica};
 pub use replicated_map::ReplicatedMap;
 pub use replicator::Replicator;
 pub use transport::{Peer, Transport};

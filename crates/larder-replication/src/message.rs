@@ -91,7 +91,7 @@ pub(crate) async fn answer(replica: &dyn Replica, request: Request) -> Result<An
 }
 
 /// Takes as many items as fit in one message, and at least one if there are any.
-pub fn next_batch<T: Serialize>(items: &mut Peekable<impl Iterator<Item = T>>) -> Vec<T> {
+pub(crate) fn next_batch<T: Serialize>(items: &mut Peekable<impl Iterator<Item = T>>) -> Vec<T> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     while let Some(item) = items.peek() {

@@ -7,8 +7,6 @@ use larder_async_trait::async_trait;
 use larder_core::Result;
 use serde_json::Value;
 
-use crate::Peer;
-
 /// A key, and all or part of its state. A record is at most 512 KiB as JSON.
 pub type Record = (String, Value);
 
@@ -50,19 +48,4 @@ pub trait Replica: Debug + Send + Sync {
     async fn commit(&self, _receipt: Option<&str>) -> Result<Value> {
         self.save().await.map(|()| Value::Null)
     }
-
-    /// Returns the adapter for peers whose release has a separate protocol for this map.
-    fn legacy(&self) -> Option<&dyn LegacyProtocol> {
-        None
-    }
-}
-
-/// Replicates one map with a peer whose release does not understand a [`Message`](crate::Message).
-#[async_trait]
-pub trait LegacyProtocol: Send + Sync {
-    /// Runs one anti-entropy round, which must cover `keys` if they are given.
-    async fn sync(&self, peer: &Peer, keys: Option<&[String]>) -> Result<()>;
-
-    /// Sends one batch of records, and returns the peer's receipt as [`Replica::commit`] does.
-    async fn push(&self, peer: &Peer, records: &[Record], receipt: Option<&str>) -> Result<Value>;
 }

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The requesting side of the protocol: one replica's conversation with one peer.
-//!
-//! If the peer's release has no replicator, each operation falls back to the replica's
-//! [`LegacyProtocol`].
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,7 +7,7 @@ use larder_core::{Clock, Error, Result};
 use serde_json::Value;
 
 use crate::{
-    Fingerprints, LegacyProtocol, Message, Peer, Record, Replica, Reply, Transport,
+    Fingerprints, Message, Peer, Record, Replica, Reply, Transport,
     message::{Answer, Request, next_batch},
 };
 
@@ -48,9 +45,8 @@ impl Session<'_> {
             let request =
                 Request::Compare { digest: own, after, settled: last.map(|it| it.theirs) };
             match self.send(request, REQUEST_TIMEOUT).await? {
-                None => return self.legacy()?.sync(self.peer, None).await.map(|()| None),
-                Some(Answer::InSync) => return Ok(last),
-                Some(Answer::Fingerprints { digest, page, is_last }) => {
+                Answer::InSync => return Ok(last),
+                Answer::Fingerprints { digest, page, is_last } => {
                     let known = theirs.len();
                     first_digest.get_or_insert(digest);
                     theirs.extend(page);
@@ -58,7 +54,7 @@ impl Session<'_> {
                         break;
                     }
                 }
-                Some(_) => return Err(unexpected_reply()),
+                _ => return Err(unexpected_reply()),
             }
         }
         // Also pull the keys that only this node lists: the peer may have a final state for them.
@@ -81,8 +77,7 @@ impl Session<'_> {
             let batch = next_batch(&mut keys[at..].iter().cloned().peekable());
             let count = batch.len();
             match self.send(Request::Pull { keys: batch, skip }, REQUEST_TIMEOUT).await? {
-                None => return self.legacy()?.sync(self.peer, Some(keys)).await,
-                Some(Answer::Records { records, next }) => {
+                Answer::Records { records, next } => {
                     // A key that is not understood must not hold up the others.
                     if let Err(error) = self.replica.import(records) {
                         tracing::debug!(node = self.peer.address, %error, "skipped an entry");
@@ -95,7 +90,7 @@ impl Session<'_> {
                     at += next_at.min(count);
                     skip = next_skip;
                 }
-                Some(_) => return Err(unexpected_reply()),
+                _ => return Err(unexpected_reply()),
             }
         }
         Ok(())
@@ -117,39 +112,27 @@ impl Session<'_> {
         let mut rest = records.iter().peekable();
         let mut result = Value::Null;
         while rest.peek().is_some() {
-            let batch = next_batch(&mut rest);
-            let records = || batch.iter().copied().cloned().collect::<Vec<_>>();
-            let request =
-                Request::Push { records: records(), commit, receipt: receipt.map(str::to_owned) };
+            let records = next_batch(&mut rest).into_iter().cloned().collect();
+            let request = Request::Push { records, commit, receipt: receipt.map(str::to_owned) };
             result = match self.send(request, limit).await? {
-                None => {
-                    let records = records();
-                    let pushed = self.legacy()?.push(self.peer, &records, receipt);
-                    self.clock.within(limit, pushed).await?
-                }
-                Some(Answer::Accepted { receipt }) => receipt,
+                Answer::Accepted { receipt } => receipt,
                 // Without a commit nobody waits for the outcome, so the other batches still go.
-                Some(Answer::Failed { .. }) if !commit => Value::Null,
-                Some(Answer::Failed { message }) => return Err(Error::unavailable(message)),
-                Some(_) => return Err(unexpected_reply()),
+                Answer::Failed { .. } if !commit => Value::Null,
+                Answer::Failed { message } => return Err(Error::unavailable(message)),
+                _ => return Err(unexpected_reply()),
             };
         }
         Ok(result)
     }
 
-    async fn send(&self, request: Request, limit: Duration) -> Result<Option<Answer>> {
+    async fn send(&self, request: Request, limit: Duration) -> Result<Answer> {
         let is_push = matches!(request, Request::Push { .. });
         let message = Message { map: self.replica.name().to_owned(), request };
         let reply = self.transport.exchange(&self.peer.address, &message);
         match self.clock.within(limit, reply).await? {
-            Some(Reply(Answer::Failed { message })) if !is_push => Err(Error::unavailable(message)),
-            reply => Ok(reply.map(|reply| reply.0)),
+            Reply(Answer::Failed { message }) if !is_push => Err(Error::unavailable(message)),
+            Reply(answer) => Ok(answer),
         }
-    }
-
-    fn legacy(&self) -> Result<&dyn LegacyProtocol> {
-        let too_old = || Error::unsupported("the node runs an older release; upgrade it");
-        self.replica.legacy().ok_or_else(too_old)
     }
 }
 

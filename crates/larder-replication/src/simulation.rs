@@ -203,7 +203,7 @@ impl Transport for Network {
         Vec::new()
     }
 
-    async fn exchange(&self, address: &str, message: &Message) -> Result<Option<Reply>> {
+    async fn exchange(&self, address: &str, message: &Message) -> Result<Reply> {
         let to = address.parse().unwrap();
         let message: Message = serde_json::from_value(json!(message)).unwrap();
         if self.shared.is_unlucky(10) {

@@ -38,7 +38,6 @@ pub trait Transport: Debug + Send + Sync {
     async fn seeds(&self) -> Vec<String>;
 
     /// Sends a message to the peer's [`Replicator::handle`](crate::Replicator::handle). Messages
-    /// hold secrets, so both directions must be encrypted. Returns `None` if the peer's release has
-    /// no replicator.
-    async fn exchange(&self, address: &str, message: &Message) -> Result<Option<Reply>>;
+    /// hold secrets, so both directions must be encrypted.
+    async fn exchange(&self, address: &str, message: &Message) -> Result<Reply>;
 }

@@ -44,8 +44,7 @@ pub enum Edit {
     Remove,
 }
 
-/// One version of a key. Releases with [`LegacyProtocol`](crate::LegacyProtocol) store the same
-/// fields and order them in the same way.
+/// One version of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The most significant part of the version.

@@ -6,13 +6,17 @@
 
 use std::time::Duration;
 
+use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{FileListRequest, Job},
+    wire::job::{FileListRequest, FileListSource, Job},
 };
 
-use crate::{engine::scheduler::Scheduler, select::file_list::FileList};
+use crate::{
+    engine::{jobs::Jobs, scheduler::Scheduler},
+    select::file_list::FileList,
+};
 
 /// Maximum size of a serialized list, which is more than a request to start a job can hold.
 const BYTES_MAX: usize = 2 << 30;
@@ -78,12 +82,14 @@ impl Scheduler {
             })
             .await
     }
+}
 
-    /// Answers a peer's request for a part of a list.
-    pub(crate) async fn file_list_part(&self, request: FileListRequest) -> Result<String> {
+#[async_trait]
+impl FileListSource for Jobs {
+    async fn file_list_part(&self, request: FileListRequest) -> Result<String> {
         let FileListRequest { id, offset } = request;
         // Only the id of a known job may become part of a file name.
-        self.registry.with_job(&id, |_| ()).ok_or_else(|| Error::not_found("unknown job"))?;
-        self.store.unblock(move |store| store.read_file_list_part(&id, offset)).await
+        self.0.registry.with_job(&id, |_| ()).ok_or_else(|| Error::not_found("unknown job"))?;
+        self.0.store.unblock(move |store| store.read_file_list_part(&id, offset)).await
     }
 }

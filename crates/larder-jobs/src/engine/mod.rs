@@ -11,7 +11,6 @@ mod health;
 pub(crate) mod jobs;
 pub(crate) mod key_loads;
 mod lease;
-mod legacy;
 mod listed_directories;
 mod once;
 mod permits;

@@ -17,9 +17,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::job::{JobPeers, JobUpdate, KeyRange},
 };
-use larder_replication::{
-    Confirmation, Fingerprints, LegacyProtocol, Peer, Record, Replica, Replicator,
-};
+use larder_replication::{Confirmation, Fingerprints, Peer, Record, Replica, Replicator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -160,7 +158,7 @@ impl Scheduler {
 
     /// Returns whether every node should have this job. A finished job that `is_frequent` is not
     /// offered; a node that still sees it as active asks for it.
-    pub(crate) fn is_offered(&self, tracked: &TrackedJob) -> bool {
+    fn is_offered(&self, tracked: &TrackedJob) -> bool {
         !tracked.last_change.state.has_ended()
             || (!kinds::of(&tracked.job.work).properties().is_frequent
                 && self.clock().now().since(tracked.last_change.at) < OFFER_FINISHED_FOR)
@@ -217,10 +215,6 @@ impl Replica for Scheduler {
             None => self.save().await.map(|()| Value::Null),
         }
     }
-
-    fn legacy(&self) -> Option<&dyn LegacyProtocol> {
-        Some(self)
-    }
 }
 
 fn find_peers(replicator: &Replicator, nodes: &[WorkerId]) -> Vec<Peer> {
@@ -228,20 +222,10 @@ fn find_peers(replicator: &Replicator, nodes: &[WorkerId]) -> Vec<Peer> {
     replicator.peers().into_iter().filter(|peer| ids.contains(&peer.id)).collect()
 }
 
-fn records(update: &JobUpdate) -> Vec<Record> {
-    split(update).iter().map(|part| (part.job.id.clone(), json!(part))).collect()
-}
-
-/// Splits an update into parts that each fit in a request.
-pub(crate) fn split(update: &JobUpdate) -> Vec<JobUpdate> {
-    let JobUpdate { job, state_change, ranges, asked_by } = update;
-    let part = |ranges| JobUpdate {
-        job: job.clone(),
-        state_change: state_change.clone(),
-        ranges,
-        asked_by: *asked_by,
-    };
-    batches(ranges).into_iter().map(part).collect()
+/// Splits an update into records that each fit in a request.
+fn records(JobUpdate { job, state_change, ranges }: &JobUpdate) -> Vec<Record> {
+    let part = |ranges| JobUpdate { job: job.clone(), state_change: state_change.clone(), ranges };
+    batches(ranges).into_iter().map(|ranges| (job.id.clone(), json!(part(ranges)))).collect()
 }
 
 /// Splits ranges into batches that each fit in a request. Returns at least one batch, to carry the

@@ -226,7 +226,7 @@ impl Jobs {
         let at = job.began;
         let state = JobState::Running;
         let state_change = StateChange { number: 0, at, state, ending: None, why: None };
-        let update = JobUpdate { job, state_change, ranges: Vec::new(), asked_by: None };
+        let update = JobUpdate { job, state_change, ranges: Vec::new() };
         let persisted = update.clone();
         match scheduler.store.unblock(move |store| store.write(&persisted)).await {
             // A cache-only job can run without being persisted, because it leaves nothing that must

@@ -82,7 +82,7 @@ impl TrackedJob {
     pub(crate) fn update_with(&self, ranges: Vec<KeyRange>) -> JobUpdate {
         let job = self.job.clone();
         let state_change = self.last_change.clone();
-        JobUpdate { job, state_change, ranges, asked_by: None }
+        JobUpdate { job, state_change, ranges }
     }
 
     /// Returns whether the job has ended or is ending, so that no more work may be done for it.

@@ -317,9 +317,9 @@ impl Transport for Link {
         Vec::new()
     }
 
-    async fn exchange(&self, address: &str, message: &Message) -> Result<Option<Reply>> {
+    async fn exchange(&self, address: &str, message: &Message) -> Result<Reply> {
         let node = self.reach(address).ok_or_else(|| Error::unavailable("unreachable"))?;
-        Ok(Some(node.replicator.handle(message.clone()).await))
+        Ok(node.replicator.handle(message.clone()).await)
     }
 }
 

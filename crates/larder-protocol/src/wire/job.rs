@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::file_result::{FileResult, ResultCode};
 pub use super::job_options::{Hit, JobOptions, PatternHits, SkipCriterion};
-pub use super::job_peers::{FileListRequest, JobPeers, JobUpdateListener, Voter};
+pub use super::job_peers::{FileListRequest, FileListSource, JobPeers, Voter};
 pub use super::load_progress::LoadProgress;
 pub use super::table::{LoadedSnapshot, TableOptions};
 use crate::member::WorkerId;
@@ -330,9 +330,6 @@ pub struct JobUpdate {
     pub state_change: StateChange,
     /// The known key ranges and their progress.
     pub ranges: Vec<KeyRange>,
-    /// Set by a node that was unreachable to its own id, to request the job's full state.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub asked_by: Option<WorkerId>,
 }
 
 /// A job's status and progress, for display.

@@ -7,7 +7,6 @@ use larder_async_trait::async_trait;
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
 
-use super::job::JobUpdate;
 use crate::member::WorkerId;
 
 /// Asks a peer for the part of a job's file list that starts at a byte offset.
@@ -28,12 +27,9 @@ pub struct Voter {
     pub instance: u64,
 }
 
-/// Receives the messages of other nodes about jobs.
+/// Serves the file lists of jobs to other nodes.
 #[async_trait]
-pub trait JobUpdateListener: Debug + Send + Sync {
-    /// Handles an update from another node.
-    fn on_update(&self, update: JobUpdate);
-
+pub trait FileListSource: Debug + Send + Sync {
     /// Returns a part of a serialized file list, which is empty at the end of the list.
     ///
     /// Fails if this node does not have the list.
@@ -59,12 +55,7 @@ pub trait JobPeers: Debug + Send + Sync {
     /// Returns the number that distinguishes this process from the node's earlier ones.
     fn instance(&self) -> u64;
 
-    /// Sends an update to a peer.
-    ///
-    /// Fails if the peer is unreachable or does not support jobs.
-    async fn send_update(&self, node: WorkerId, update: &JobUpdate) -> Result<()>;
-
-    /// Calls [`JobUpdateListener::file_list_part`] on a peer.
+    /// Calls [`FileListSource::file_list_part`] on a peer.
     ///
     /// Fails if the peer is unreachable or does not have the list.
     async fn fetch_file_list(&self, node: WorkerId, request: &FileListRequest) -> Result<String>;

@@ -6,7 +6,7 @@ use std::{fmt::Debug, sync::Arc};
 use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::ReplicatedKeyStore;
 
@@ -33,9 +33,6 @@ pub trait KeyStoreCluster: Debug + Send + Sync {
 
     /// Removes dead nodes, given by id or address, from the cluster.
     async fn forget(&self, names: &[String]) -> Result<Vec<ForgottenNode>>;
-
-    /// Sends an encrypted message to a peer's [`ReplicatedKeyStore::handle_legacy`].
-    async fn exchange_legacy(&self, address: &str, message: Value) -> Result<Value>;
 }
 
 impl ReplicatedKeyStore {

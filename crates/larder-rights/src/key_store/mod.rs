@@ -9,7 +9,6 @@
 //! Locking: every change to a key is made with `records` locked, so that the two always agree.
 
 mod keys;
-mod legacy;
 mod membership;
 mod purge;
 mod record;
@@ -27,7 +26,7 @@ pub use keys::{KeyChange, KeyChangeResult, KeyOperation, KeyReport};
 use larder_async_trait::async_trait;
 use larder_core::{Clock, Path, Result};
 use larder_replication::{
-    Entry, Fingerprints, LegacyProtocol, Record, Replica, ReplicatedMap, Replicator, decode_entries,
+    Entry, Fingerprints, Record, Replica, ReplicatedMap, Replicator, decode_entries,
 };
 pub use membership::{ForgottenNode, KeyStoreCluster};
 use parking_lot::Mutex;
@@ -237,10 +236,6 @@ impl Replica for ReplicatedKeyStore {
             Some(path) => Ok(json!(self.receipt(path).await?)),
             None => self.map.commit(None).await,
         }
-    }
-
-    fn legacy(&self) -> Option<&dyn LegacyProtocol> {
-        Some(self)
     }
 }
 

@@ -226,8 +226,7 @@ impl PendingJoin {
             filesystem: Arc::clone(filesystem),
             peer_service: Arc::clone(worker) as _,
             replicator: Arc::clone(&components.replicator),
-            jobs: Arc::new(jobs.clone()),
-            key_store: Arc::clone(key_store),
+            file_lists: Arc::new(jobs.clone()),
             delegated: Arc::new(PeerRouteServer {
                 filesystem: Arc::clone(filesystem),
                 stats: Arc::clone(observer),
