@@ -354,11 +354,10 @@ impl PeerServer {
     }
 
     fn mounts(&self, body: &[u8]) -> Result<Response<Body>> {
-        let source: Option<MountSource> = parse(body)?;
         let routes = &self.services.delegated;
-        let adopted = match source {
-            Some(MountSource::Named) => None,
-            Some(MountSource::All) | None => routes.adopted_mounts()?,
+        let adopted = match parse(body)? {
+            MountSource::Named => None,
+            MountSource::All => routes.adopted_mounts()?,
         };
         json_response(&adopted.unwrap_or_else(|| routes.configured_mounts()))
     }

@@ -2,9 +2,9 @@
 //! Requests about mounts: the questions that precede and follow `larder mount`, and the request for
 //! a peer's mount table.
 //!
-//! A node requests a table when it first joins without mounts, and afterwards only from nodes that
-//! do not replicate theirs. Peers that configure their own mounts are preferred. Other peers have
-//! only a copy of another node's mount table, which may be outdated.
+//! A node requests a table when it first joins without mounts. Peers that configure their own
+//! mounts are preferred. Other peers have only a copy of another node's mount table, which may be
+//! outdated.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -45,8 +45,8 @@ pub trait MountPeers: Send + Sync {
     /// Returns the addresses of the other members, reachable or not, in a fixed order.
     fn member_addresses(&self) -> BTreeSet<String>;
 
-    /// Returns the addresses of the reachable members whose release has a replicator.
-    fn replicating_addresses(&self) -> BTreeSet<String>;
+    /// Returns the addresses of the reachable members.
+    fn reachable_addresses(&self) -> BTreeSet<String>;
 
     /// Returns whether this node is configured to join another one.
     fn has_seeds(&self) -> bool;
@@ -64,10 +64,6 @@ pub trait MountPeers: Send + Sync {
     ///
     /// Fails with `Unavailable` if no peer answers within `wait`.
     async fn wait_for_peer_mounts(&self, wait: Duration) -> Result<PeerMounts>;
-
-    /// Returns the mounts configured on the node at address `by`, if it responds. If `by` is empty,
-    /// any node is accepted.
-    async fn fetch_configured_mounts(&self, by: &str) -> Option<PeerMounts>;
 }
 
 #[async_trait]
@@ -82,9 +78,9 @@ impl MountPeers for Cluster {
         current.chain(members.absent().map(|record| record.address.clone())).collect()
     }
 
-    fn replicating_addresses(&self) -> BTreeSet<String> {
+    fn reachable_addresses(&self) -> BTreeSet<String> {
         let members = self.members();
-        let peers = members.current().filter(|it| !it.is_away && it.about.has_replicator);
+        let peers = members.current().filter(|it| !it.is_away);
         peers.map(|peer| peer.member.address.clone()).collect()
     }
 
@@ -111,7 +107,7 @@ impl MountPeers for Cluster {
         };
         let all_agree = || {
             let members = self.members();
-            let mut peers = members.current().filter(|it| !it.is_away && it.about.has_replicator);
+            let mut peers = members.current().filter(|it| !it.is_away);
             agrees(&members.about) && peers.all(|peer| agrees(&peer.about))
         };
         for _ in 0..REPORT_POLLS_MAX {
@@ -125,10 +121,11 @@ impl MountPeers for Cluster {
     async fn wait_for_peer_mounts(&self, wait: Duration) -> Result<PeerMounts> {
         let fetch = async {
             loop {
-                if let Some(named) = self.fetch_configured_mounts("").await {
+                let named = self.fetch_mounts(MountSource::Named).await;
+                if let Some(named) = named.filter(|it| !it.mounts.is_empty()) {
                     return named;
                 }
-                if let Some(reply) = self.fetch_mounts(MountSource::All, "").await {
+                if let Some(reply) = self.fetch_mounts(MountSource::All).await {
                     return reply;
                 }
                 self.settings.clock.sleep(HEARTBEAT_INTERVAL).await;
@@ -144,14 +141,10 @@ impl MountPeers for Cluster {
             ))),
         }
     }
-
-    async fn fetch_configured_mounts(&self, by: &str) -> Option<PeerMounts> {
-        self.fetch_mounts(MountSource::Named, by).await.filter(|it| !it.mounts.is_empty())
-    }
 }
 
 impl Cluster {
-    async fn fetch_mounts(&self, source: MountSource, by: &str) -> Option<PeerMounts> {
+    async fn fetch_mounts(&self, source: MountSource) -> Option<PeerMounts> {
         let mut addresses = self.resolve_seeds().await;
         for peer in self.members().peers.values().filter(|peer| !peer.is_away) {
             if !addresses.contains(&peer.member.address) {
@@ -159,9 +152,6 @@ impl Cluster {
             }
         }
         addresses.retain(|address| *address != self.settings.me.address);
-        if !by.is_empty() {
-            addresses = vec![by.to_owned()];
-        }
         let mut empty = None;
         for address in &addresses {
             let reply = self.send::<String>(&self.client, address, MOUNTS, &source);

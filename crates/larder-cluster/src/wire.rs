@@ -63,7 +63,7 @@ pub(crate) fn number_in<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
-/// Which mounts a node requests. A request that does not specify this means `All`.
+/// Which mounts a node requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MountSource {
     /// Only mounts that the peer configures itself.

@@ -3,8 +3,7 @@
 //!
 //! Each node publishes the shared mounts of its configuration in the replicated map. An adopting
 //! node follows one publisher for as long as that is a member and has mounts, because nodes
-//! disagree during a rolling configuration change. A node of an earlier release neither publishes
-//! nor reads the map, so it is polled, and polls, through `larder_cluster`'s mount request.
+//! disagree during a rolling configuration change.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -22,8 +21,6 @@ use crate::{
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Interval between comparisons of the published and adopted mounts with the map.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that does not publish its mounts is polled once in this many refreshes.
-const REFRESHES_PER_POLL: u32 = 10;
 
 impl MountRegistry {
     /// Connects the registry to the other nodes. Call only once.
@@ -60,21 +57,17 @@ impl MountRegistry {
     pub async fn catch_up(&self) {
         let Some(nodes) = self.nodes.get() else { return };
         self.replicator.catch_up(MAP, Vec::new()).await;
-        if let Some(by) = self.refresh(nodes).filter(|by| !by.is_empty()) {
-            self.poll(nodes, &by).await;
-        }
+        self.refresh(nodes);
         self.reconcile().await;
     }
 
     /// Publishes this node's mounts, or follows those of another node. In a cluster, never returns.
     pub async fn follow_peers(self: Arc<Self>) {
         let Some(nodes) = self.nodes.get() else { return };
-        for round in (1..=REFRESHES_PER_POLL).cycle() {
+        loop {
             self.filesystem().clock().sleep(REFRESH_INTERVAL).await;
             let before = self.adopted();
-            if let Some(by) = self.refresh(nodes).filter(|_| round == REFRESHES_PER_POLL) {
-                self.poll(nodes, &by).await;
-            }
+            self.refresh(nodes);
             if self.adopted() != before {
                 self.reconcile().await;
             }
@@ -106,44 +99,33 @@ impl MountRegistry {
         self.state.lock().adopted.as_ref().map(|(advertised, _)| advertised.clone())
     }
 
-    /// Publishes this node's mounts, and adopts published ones if it has none. Returns the address
-    /// to poll if the map has nothing to adopt; an empty one stands for any node.
-    fn refresh(&self, nodes: &Arc<dyn MountPeers>) -> Option<String> {
+    /// Publishes this node's mounts, and adopts published ones if it has none.
+    fn refresh(&self, nodes: &Arc<dyn MountPeers>) {
         self.publish(nodes.address());
         if !self.state.lock().configured.is_empty() {
             if self.state.lock().adopted.take().is_some() {
                 // A leftover copy has no effect while the configuration has mounts.
                 let _ = fs::remove_file(self.node().state.join(ADOPTED));
             }
-            return None;
+            return;
         }
         let map = self.map.snapshot();
-        let members = nodes.member_addresses();
-        // An entry outlives the rollback of its publisher to a release that does not update it.
-        let publishers = nodes.replicating_addresses();
         let published = |by: &String| {
-            publishers.get(by)?;
             let mounts = map.get(&node_key(by))?.parse().unwrap_or_default();
             Some(PeerMounts { by: by.clone(), mounts })
         };
+        let members = nodes.member_addresses();
         let followed = self.adopted().map(|it| it.by).filter(|by| members.contains(by));
         let current = followed.as_ref().and_then(published);
         if followed.is_some() && current.is_none() {
-            return followed;
+            // Its entry has not arrived yet.
+            return;
         }
+        let reachable = nodes.reachable_addresses();
         let mut candidates =
-            current.clone().into_iter().chain(members.iter().filter_map(published));
-        let Some(next) = candidates.find(|it| !it.mounts.is_empty()).or(current) else {
-            return Some(String::new());
-        };
-        let has_mounts = !next.mounts.is_empty();
-        self.adopt(next);
-        (!has_mounts).then(String::new)
-    }
-
-    async fn poll(&self, nodes: &Arc<dyn MountPeers>, by: &str) {
-        if let Some(advertised) = nodes.fetch_configured_mounts(by).await {
-            self.adopt(advertised);
+            current.clone().into_iter().chain(reachable.iter().filter_map(published));
+        if let Some(next) = candidates.find(|it| !it.mounts.is_empty()).or(current) {
+            self.adopt(next);
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! The map has an entry `mount/NAME` for each mount that `larder mount` defines, and an entry
 //! `node/ADDRESS` with the shared mounts of each node that configures some. A node that adopts such
-//! a list keeps a copy, because nodes of earlier releases do not publish theirs in the map.
+//! a list keeps a copy, which it serves at its next start.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

@@ -61,11 +61,11 @@ async fn an_adopter_follows_one_publisher_until_that_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_publisher_of_an_earlier_release_is_polled() {
+async fn an_adopter_follows_the_reloads_of_its_publisher() {
     let site = Site::new();
-    site.legacy.lock().unwrap().insert("a".to_owned());
     let a = site.start("a", &[site.configured("lake", "one", SHARED)]).await;
     let b = site.start("b", &[]).await;
+    tokio::spawn(a.registry.clone().follow_peers());
     tokio::spawn(b.registry.clone().follow_peers());
     site.wait_until(|| b.served() == ["lake=one"]).await;
     a.registry.reload(vec![site.configured("lake", "two", SHARED)]).await;

@@ -36,8 +36,6 @@ pub(super) struct Site {
     members: Mutex<BTreeMap<String, Weak<Node>>>,
     /// During a partition, the only nodes that reach each other.
     connected: Mutex<Option<Vec<String>>>,
-    /// The nodes that others take for a release without a replicator.
-    pub(super) legacy: Mutex<BTreeSet<String>>,
 }
 
 pub(super) struct Node {
@@ -69,7 +67,6 @@ impl Site {
             clock: Clock::manual(UnixMillis(1_800_000_000_000)),
             members: Mutex::default(),
             connected: Mutex::default(),
-            legacy: Mutex::default(),
         })
     }
 
@@ -262,8 +259,8 @@ impl MountPeers for Link {
         members.keys().filter(|it| **it != self.address).cloned().collect()
     }
 
-    fn replicating_addresses(&self) -> BTreeSet<String> {
-        let mut all = &self.member_addresses() - &self.site.legacy.lock().unwrap();
+    fn reachable_addresses(&self) -> BTreeSet<String> {
+        let mut all = self.member_addresses();
         all.retain(|it| self.reach(it).is_some());
         all
     }
@@ -274,7 +271,7 @@ impl MountPeers for Link {
 
     async fn ask_about_mounts(&self, question: &Value, _: Duration) -> Vec<(String, Value)> {
         let mut answers = Vec::new();
-        for address in self.replicating_addresses() {
+        for address in self.reachable_addresses() {
             let node = self.reach(&address).unwrap();
             let answer = node.registry.answer_peer(question.to_string().as_bytes()).await;
             answers.push((address, serde_json::from_slice(&answer.unwrap()).unwrap()));
@@ -285,14 +282,10 @@ impl MountPeers for Link {
     async fn wait_for_mount_reports(&self, _: &str, _: Option<String>) {}
 
     async fn wait_for_peer_mounts(&self, _: Duration) -> Result<PeerMounts> {
-        self.fetch_configured_mounts("").await.ok_or_else(|| Error::unavailable("no answer"))
-    }
-
-    async fn fetch_configured_mounts(&self, by: &str) -> Option<PeerMounts> {
-        let asked = self.member_addresses().into_iter().filter(|it| by.is_empty() || it == by);
         let ask =
             |by: String| Some(PeerMounts { mounts: self.reach(&by)?.registry.advertised(), by });
-        asked.filter_map(ask).find(|it| !it.mounts.is_empty())
+        let mut answers = self.member_addresses().into_iter().filter_map(ask);
+        answers.find(|it| !it.mounts.is_empty()).ok_or_else(|| Error::unavailable("no answer"))
     }
 }
 
