@@ -68,7 +68,6 @@ impl Cluster {
         let members = self.members();
         let known = members.current().map(|peer| {
             let presence = match peer.is_away {
-                _ if peer.answered_at.is_some() && !peer.about.claims_names => Presence::Outsider,
                 false => Presence::Responding,
                 true if recent.contains(&peer.member.id) => Presence::Silent,
                 true => Presence::Absent,

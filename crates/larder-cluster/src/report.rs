@@ -130,15 +130,8 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
     let mine = &members.about;
     let its = &peer.about;
     if mine.version != its.version {
-        let locks = if mine.shares_locks && !its.shares_locks {
-            "; its file locks are not shared yet"
-        } else {
-            ""
-        };
-        differs.push(format!(
-            "it runs larder {}, but this node runs {}{locks}",
-            its.version, mine.version
-        ));
+        differs
+            .push(format!("it runs larder {}, but this node runs {}", its.version, mine.version));
     }
     let is_comparable =
         mine.version == its.version && members.me.weight.min(peer.member.weight) > 0;

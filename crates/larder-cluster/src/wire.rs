@@ -124,12 +124,6 @@ pub struct NodeInfo {
     /// Whether the node's release serves batched requests.
     #[serde(default)]
     pub serves_batches: bool,
-    /// Whether the node's release shares file locks.
-    #[serde(default)]
-    pub shares_locks: bool,
-    /// Whether the node's release takes claims on names.
-    #[serde(default)]
-    pub claims_names: bool,
     /// After how many seconds members expire, if they do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expire_after_s: Option<u64>,

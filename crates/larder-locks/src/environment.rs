@@ -9,9 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     notices::{Behind, HeededNotices, Notice},
-    protocol::{
-        Answer, Envelope, LockHost, Member, Message, NodeMessage, PlainReply, Reply, decode, encode,
-    },
+    protocol::{Envelope, LockHost, Member, Message, NodeMessage, Reply, decode, encode},
     retirement::Retirements,
 };
 
@@ -57,7 +55,7 @@ impl Environment {
 
     /// Sends a message to a node.
     ///
-    /// Fails if that does not respond, or does not know the message.
+    /// Fails if that does not respond, or is not ready for the message.
     pub(crate) async fn call_node<T: DeserializeOwned>(
         &self,
         node: u64,
@@ -70,16 +68,10 @@ impl Environment {
     /// Sends a message to a session.
     pub(crate) async fn call(&self, to: Member, message: Message) -> Result<Reply> {
         let limit = if matches!(message, Message::Claim(_)) { CLAIM_TIMEOUT } else { CALL_TIMEOUT };
-        let send = |bytes| self.clock.within(limit, self.host.call(to.node, bytes));
         let envelope = Envelope::ToSession { session: to.session, message };
-        if let Some(reply) = decode("a reply", &send(encode(&envelope)).await?)? {
-            return Ok(reply);
-        }
-        let plain: Option<PlainReply> =
-            decode("a reply", &send(encode(&(to.session, message))).await?)?;
-        let plain = plain.ok_or_else(|| Error::unavailable("it has no such session"))?;
-        // An arbiter of 0.4.0 does not know what this node has missed.
-        Ok(plain.map(|spans| Answer { notices: vec![self.new_notice()], ..Answer::new(spans) }))
+        let reply = self.clock.within(limit, self.host.call(to.node, encode(&envelope))).await?;
+        let reply: Option<Reply> = decode("a reply", &reply)?;
+        reply.ok_or_else(|| Error::unavailable("it has no such session"))
     }
 
     pub(crate) fn new_notice(&self) -> Notice {

@@ -13,7 +13,7 @@ use crate::protocol::LockTarget;
 /// locks everywhere.
 const DIRECTORIES_MAX: usize = 4;
 
-/// Larder 0.4.0 drops the footprints when it writes the register, so the default is the widest.
+/// A session that the register lists without a footprint may have locks everywhere.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Footprint {

@@ -202,7 +202,7 @@ pub(crate) enum Message {
     Ping,
 }
 
-/// A message to a node, where a [`Message`] goes to one session. Larder 0.4.0 replies with `null`.
+/// A message to a node, where a [`Message`] goes to one session.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum NodeMessage {
@@ -240,8 +240,8 @@ pub(crate) struct RootFacts {
     pub(crate) cleared: BTreeSet<u64>,
 }
 
-/// A [`Message`] with its addressee. Larder 0.4.0 replies to this with `null`. It sends and accepts
-/// the two as a pair, to which the reply is a [`PlainReply`].
+/// A [`Message`] with its addressee. The reply is a [`Reply`], or `null` if there is no such
+/// session.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Envelope {
@@ -267,9 +267,6 @@ impl Answer {
 
 /// An answer, or why it is not known yet.
 pub(crate) type Reply = Result<Answer, String>;
-
-/// A [`Reply`] that has only the spans.
-pub(crate) type PlainReply = Result<Vec<(Name, Span)>, String>;
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("plain values can be serialized").into()

@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{footprint::Footprint, notices::Notices, protocol::Member};
 
-/// Stands for the sessions of a deleted register. It is stored as a suspected session, so that
-/// Larder 0.4.0 waits for it too.
+/// Stands for the sessions of a deleted register. It is stored as a suspected session.
 pub(crate) const PLACEHOLDER: Member = Member { session: 0, node: 0 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

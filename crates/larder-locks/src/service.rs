@@ -22,7 +22,7 @@ use crate::{
     drafts::DraftExchange,
     environment::Environment,
     names::{Members, NameService},
-    protocol::{Envelope, LockHost, Message, NodeMessage, PlainReply, Reply, decode, encode},
+    protocol::{Envelope, LockHost, Message, NodeMessage, Reply, decode, encode},
     queues::QueueExchange,
     roots::Roots,
     session::Session,
@@ -168,14 +168,10 @@ impl LockService {
                 }
             };
         }
-        if let Ok(Envelope::ToSession { session, message }) = decode("a message", &message) {
-            return encode(&self.deliver(session, message).await);
-        }
-        let reply = match decode("a message", &message) {
-            Ok((session, message)) => self.deliver(session, message).await,
+        encode(&match decode("a message", &message) {
+            Ok(Envelope::ToSession { session, message }) => self.deliver(session, message).await,
             Err(_) => None,
-        };
-        encode(&reply.map(|reply| -> PlainReply { reply.map(|answer| answer.spans) }))
+        })
     }
 
     async fn deliver(&self, session: u64, message: Message) -> Option<Reply> {

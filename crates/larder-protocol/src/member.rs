@@ -39,8 +39,6 @@ pub enum Presence {
     Silent,
     /// It has not answered for longer, or not since this process began.
     Absent,
-    /// It runs a release that takes no such claims.
-    Outsider,
 }
 
 impl Member {

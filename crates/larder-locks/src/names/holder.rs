@@ -197,13 +197,12 @@ impl Holder {
                 }
             }
         }
-        let is_in_doubt = mandate != Mandate::Unanimous || self.members.view().has_outsiders;
         let mut table = self.table.lock();
         if !table.confirm(session, requested) {
             return Err(session_ended());
         }
         let lease = table.grant_lease(domain, requested, &environment.clock);
-        lease.is_in_doubt = is_in_doubt;
+        lease.is_in_doubt = mandate != Mandate::Unanimous;
         if mandate != Mandate::Minority || self.witness.can_decide(domain) {
             lease.renew_exclusive(requested, &environment.clock);
         }

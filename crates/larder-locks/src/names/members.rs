@@ -38,11 +38,9 @@ struct Silence {
 /// The members at one moment.
 #[derive(Debug)]
 pub(super) struct MemberView {
-    /// Those that take part in claims and are not lost, including this node.
+    /// Those that are not lost, including this node.
     pub(super) live: Vec<u64>,
     pub(super) lost: usize,
-    /// Whether a member runs a release that takes no claims on names.
-    pub(super) has_outsiders: bool,
 }
 
 impl Members {
@@ -54,8 +52,7 @@ impl Members {
         let host = &self.environment.host;
         let presences = host.presences();
         let is_isolated = presences.is_empty() && host.roster().is_isolated;
-        let mut view =
-            MemberView { live: vec![host.node()], lost: is_isolated.into(), has_outsiders: false };
+        let mut view = MemberView { live: vec![host.node()], lost: is_isolated.into() };
         let now = self.now();
         let mut silences = self.silences.lock();
         silences.retain(|node, silence| {
@@ -75,29 +72,28 @@ impl Members {
                     }
                 }
                 Presence::Absent => view.lost += 1,
-                Presence::Outsider => view.has_outsiders = true,
             }
         }
         view
     }
 
-    /// Returns the other nodes that take part in claims, and respond at the moment.
+    /// Returns the other nodes that respond at the moment.
     pub(crate) fn responding(&self) -> BTreeSet<u64> {
         let presences = self.environment.host.presences().into_iter();
         presences.filter(|(_, it)| *it == Presence::Responding).map(|(node, _)| node).collect()
     }
 
-    /// Returns the other nodes that take part in claims, and are not lost.
+    /// Returns the other nodes that are not lost.
     pub(crate) fn live_peers(&self) -> Vec<u64> {
         let own = self.environment.host.node();
         self.view().live.into_iter().filter(|node| *node != own).collect()
     }
 
-    /// Returns the other nodes that are not lost, if they all respond and take part in claims.
+    /// Returns the other nodes that are not lost, if they all respond.
     pub(crate) fn peers_if_all_respond(&self) -> Option<BTreeSet<u64>> {
         let view = self.view();
         let peers = self.responding();
-        (!view.has_outsiders && view.live.len() == peers.len() + 1).then_some(peers)
+        (view.live.len() == peers.len() + 1).then_some(peers)
     }
 
     /// Returns the live node with the lowest id.

@@ -85,8 +85,6 @@ pub(super) fn join(
         now: clock.now(),
         has_replicator: true,
         serves_batches: true,
-        shares_locks: true,
-        claims_names: true,
         expire_after_s: settings.expire_after.map(|after| after.0.as_secs()),
         ..NodeInfo::default()
     };
