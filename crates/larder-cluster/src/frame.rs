@@ -4,7 +4,7 @@
 //! set, the payload is whole pages and the CRC covers their page checksums. No byte is yielded
 //! before its frame is verified.
 //!
-//! On request, the body also contains *marks*, which identify bytes that were fetched from the
+//! The body also contains *marks*, which identify bytes that were fetched from the
 //! backing store and have not been read before. A mark is a frame header without a payload. It has
 //! the second highest bit of the length set, and an offset in place of the checksum. It covers
 //! `length` bytes, starting `offset` bytes after the data sent so far. Marks only affect

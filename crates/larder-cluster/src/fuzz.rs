@@ -85,8 +85,8 @@ fn parse<T: Serialize + DeserializeOwned>(line: &[u8]) -> Option<T> {
 
 /// Asserts that rosters converge, regardless of the order and repetition of records.
 fn rosters_converge(hellos: &[Hello]) {
-    let gossip = hellos.iter().filter_map(|hello| hello.roster.as_ref());
-    let records: Vec<RosterRecord> = gossip.flat_map(|gossip| gossip.records.clone()).collect();
+    let records: Vec<RosterRecord> =
+        hellos.iter().flat_map(|it| it.roster.records.clone()).collect();
     let mut one = Roster::default();
     let mut other = Roster::default();
     one.merge(records.iter().cloned());

@@ -73,7 +73,7 @@ impl Membership {
             others,
             digest,
             about: self.about.clone(),
-            roster: Some(self.roster_gossip(address)),
+            roster: self.roster_gossip(address),
             twins: self.twin_gossip(),
             is_address_shared: self.shared_addresses(now).any(|it| it.address == address),
         }
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn only_a_node_that_knows_nobody_gets_a_long_hello_every_time() {
         let mut members = node_with_peers();
-        let carries_roster = |hello: &Hello| hello.roster.iter().any(|it| !it.records.is_empty());
+        let carries_roster = |hello: &Hello| !hello.roster.records.is_empty();
         let hellos = (1..=100).map(|id| members.hello(&node(id).me.address, Duration::ZERO));
         let hellos: Vec<_> = hellos.collect();
         assert!(hellos.iter().all(|hello| hello.others.len() == 8));

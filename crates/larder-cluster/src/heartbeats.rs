@@ -32,8 +32,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// Sends heartbeats until the future is dropped. `about` supplies the node information in each
-    /// heartbeat. `hints` are addresses of former peers, which are needed if the roster was lost or
-    /// the previous release did not keep one.
+    /// heartbeat. `hints` are addresses of former peers, which are needed if the roster is
+    /// missing.
     pub async fn run(self: Arc<Self>, hints: Vec<String>, about: impl Fn() -> NodeInfo + Send) {
         self.members_mut().hints = hints;
         tokio::join!(self.rounds(about), self.keep_roster_saved());

@@ -234,8 +234,8 @@ impl Membership {
             self.changes += 1;
             self.digest = OnceLock::new();
         }
-        known.roster_digest = roster.as_ref().map(|gossip| gossip.digest);
-        self.roster.merge(roster.into_iter().flat_map(|gossip| gossip.records));
+        known.roster_digest = Some(roster.digest);
+        self.roster.merge(roster.records);
         // Do not update the roster while two processes share this node ID, since each hello would
         // overwrite the other's record. A tombstone is still replaced.
         if !self.has_twin(member.id, now) || self.roster.has_tombstone(member.id) {

@@ -425,8 +425,8 @@ impl Peers for Cluster {
         }
     }
 
-    fn serves_batches(&self, node: WorkerId) -> bool {
-        self.members().peers.get(&node).is_some_and(|peer| peer.about.serves_batches)
+    fn sends_batches(&self) -> bool {
+        true
     }
 
     async fn send_batch(&self, node: WorkerId, calls: Vec<PeerCall>) -> Result<PeerAnswers> {

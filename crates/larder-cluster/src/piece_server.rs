@@ -21,7 +21,7 @@ use crate::{
     frame::{frames, length_of, mark},
     response::{Body, FrameBody, parse},
     sendfile::SendfileQueue,
-    wire::{CACHED, LENGTH, MARKS, MISSING, RELAY},
+    wire::{CACHED, LENGTH, MISSING, RELAY},
 };
 
 /// Maximum body chunks queued for sending. A frame's header and payload count as two.
@@ -57,7 +57,6 @@ impl PieceServer {
         headers.insert(CACHED, plan.cached.into());
         headers.insert(MISSING, plan.missing.into());
         headers.insert(LENGTH, plan.range.length().into());
-        headers.insert(MARKS, 1.into());
         if let Some(relay) = plan.relay {
             headers.insert(RELAY, relay.0.into());
         }
@@ -98,8 +97,7 @@ impl PieceServer {
                 Ok(part) => {
                     let range = ByteRange::new(position, position + length_of(&part));
                     position = range.end;
-                    let mut unread = peer_service.claim(&request, range);
-                    unread.retain(|_| request.wants_unread);
+                    let unread = peer_service.claim(&request, range);
                     let marks = unread.into_iter().map(|unread| mark(unread, range.start));
                     marks.chain(frames(part, &sendfile)).map(Ok).collect()
                 }

@@ -25,7 +25,7 @@ use crate::{
     failure_detector,
     frame::FrameDecoder,
     nodes::{Cluster, PeerHandle},
-    wire::{CACHED, LENGTH, MARKS, MISSING, READERS, RELAY, number_in},
+    wire::{CACHED, LENGTH, MISSING, READERS, RELAY, number_in},
 };
 
 /// Timeout for receiving data that the peer has cached. A longer wait is taken to mean that the
@@ -61,17 +61,11 @@ impl PieceStream {
             return Ok(PieceReply { plan, parts: stream::empty().boxed() });
         };
         let decoder = FrameDecoder::at(range.start);
-        let mut verified = VecDeque::new();
-        // A peer running an older release does not report which bytes were cache hits, so count the
-        // entire range as a miss.
-        if !reply.headers().contains_key(MARKS) {
-            verified.push_back(PiecePart::Unread(range));
-        }
         let this = Self {
             nodes,
             peer,
             decoder,
-            verified,
+            verified: VecDeque::new(),
             remaining: range.length(),
             cached: plan.cached,
             upstream: if request.is_referred { Wait::Peer } else { Wait::Store },

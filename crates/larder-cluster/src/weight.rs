@@ -3,7 +3,7 @@
 //!
 //! Every change of a weight moves pieces between nodes. So a new weight is announced only after it
 //! has lasted for a few heartbeat rounds, and replacing one disk by another moves nothing. The
-//! weight is part of every hello, from which peers of any release take it.
+//! weight is part of every hello.
 
 /// The number of consecutive rounds for which a new weight must last.
 const SETTLE_ROUNDS: u32 = 5;

@@ -49,9 +49,6 @@ pub(crate) const LENGTH: &str = "larder-length";
 pub(crate) const RELAY: &str = "larder-relay";
 /// Header with the number of nodes that are reading from the sender, if there are several.
 pub(crate) const READERS: &str = "larder-readers";
-/// Header indicating that the reply body contains marks, which identify the bytes that were not
-/// cache hits (see `frame`).
-pub(crate) const MARKS: &str = "larder-marks";
 /// Header with what the node has waited for before it replied.
 pub(crate) const WAITS: &str = "larder-waits";
 /// Maximum request size in bytes: enough for gossip about a thousand nodes, or for a request with a
@@ -81,14 +78,11 @@ pub(crate) struct Hello {
     /// sender's.
     pub(crate) others: Vec<Member>,
     /// A digest of the sender and its reachable peers. Equal digests mean equal views.
-    #[serde(default)]
     pub(crate) digest: u64,
     /// The sender's version, capacity and other details.
-    #[serde(default)]
     pub(crate) about: NodeInfo,
-    /// Roster gossip. `None` from releases that have no roster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) roster: Option<RosterGossip>,
+    /// Roster gossip.
+    pub(crate) roster: RosterGossip,
     /// The processes that share a node ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) twins: Vec<TwinGossip>,
@@ -101,34 +95,21 @@ pub(crate) struct Hello {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// Identifies the process, to distinguish two processes with the same node ID.
-    #[serde(default)]
     pub instance: u64,
     /// The node's Larder version.
-    #[serde(default)]
     pub version: String,
     /// The node's wall-clock time.
-    #[serde(default)]
     pub now: UnixMillis,
     /// The node's cache capacity in bytes.
-    #[serde(default)]
     pub capacity_bytes: u64,
     /// The fraction of the node's reads that needed no data from a backing store.
-    #[serde(default)]
     pub hit_ratio: Option<f64>,
     /// The node's shared mounts, and the location that each points to.
-    #[serde(default)]
     pub mounts: BTreeMap<MountName, String>,
-    /// Whether the node's release has a replicator.
-    #[serde(default)]
-    pub has_replicator: bool,
-    /// Whether the node's release serves batched requests.
-    #[serde(default)]
-    pub serves_batches: bool,
     /// After how many seconds members expire, if they do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expire_after_s: Option<u64>,
     /// A hash of the rules in the node's configuration.
-    #[serde(default)]
     pub rules_digest: Option<u64>,
     /// The URL of the node's S3 front end, if other machines can reach it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -17,16 +17,14 @@ pub struct Member {
     /// The node's id, stable across restarts and address changes.
     pub id: WorkerId,
     /// The node's relative share of the data: its capacity in GiB, at least 1. Zero marks a
-    /// cache-only node, which earlier releases treat as one of 1 GiB.
+    /// cache-only node.
     pub weight: u32,
     /// The node's address; empty for the worker in this process.
     pub address: String,
     /// The node's zone. Nodes in different zones do not read data from each other.
-    #[serde(default)]
     pub zone: String,
     /// Whether the node is handing over its data before it leaves the cluster. A leaving node owns
     /// no ring slots.
-    #[serde(default)]
     pub leaves: bool,
 }
 

@@ -139,7 +139,6 @@ impl BatchServer {
                 share,
                 is_listed: false,
                 is_in_batch: true,
-                wants_unread: true,
                 reader: None,
                 relay_offer: None,
                 is_referred: false,

@@ -79,8 +79,8 @@ impl World {
     /// Asserts that all running nodes reach each other and have the same roster.
     fn assert_converged(&self) {
         let running = self.running();
-        let new = running.iter().map(|at| &self.nodes[*at]).filter(|node| !node.is_old);
-        let digests: BTreeSet<u64> = new.map(|node| node.members.roster.digest()).collect();
+        let digests: BTreeSet<u64> =
+            running.iter().map(|at| self.nodes[*at].members.roster.digest()).collect();
         assert_eq!(digests.len(), 1);
         for at in &running {
             let here = self.nodes[*at].members.current().filter(|other| !other.is_away);
@@ -93,7 +93,7 @@ impl World {
         let all = expected.iter().map(ToString::to_string).collect();
         let away = expected.difference(&running).map(ToString::to_string).collect();
         let right = (all, away);
-        for at in self.running().into_iter().filter(|at| !self.nodes[*at].is_old) {
+        for at in self.running() {
             assert_eq!(self.reported_members(at), right, "at node {at}");
         }
     }
@@ -152,22 +152,6 @@ fn a_known_node_that_moves_to_the_address_of_a_dead_one_does_not_replace_it() {
     world.restart(1);
     world.advance(CONVERGENCE_S);
     world.assert_members(&(0..3).map(|at| member(at).id).collect());
-}
-
-#[test]
-fn nodes_without_a_roster_are_counted_found_and_forgotten() {
-    let mut world = World::without_seeds(1, 4);
-    let mut expected: BTreeSet<WorkerId> = (0..4).map(|at| member(at).id).collect();
-    (world.nodes[2].is_old, world.nodes[3].is_old) = (true, true);
-    world.nodes.iter_mut().for_each(|node| node.is_running = false);
-    (0..3).for_each(|at| world.restart(at));
-    world.advance(CONVERGENCE_S);
-    world.assert_converged();
-    world.assert_members(&expected);
-    world.nodes[0].members.forget(member(3).id);
-    expected.remove(&member(3).id);
-    world.advance(GOSSIP_S);
-    world.assert_members(&expected);
 }
 
 #[test]

@@ -25,7 +25,6 @@ use larder_protocol::{
 use crate::{
     members::{Membership, RING_GRACE_PERIOD},
     rings::Rings,
-    roster::Roster,
     wire::{Hello, NodeInfo},
 };
 
@@ -43,8 +42,6 @@ struct Node {
     ahead: Duration,
     /// The cached version of each piece.
     cache: BTreeMap<u32, u32>,
-    /// Whether the node runs a release without a roster, and so neither sends nor persists one.
-    is_old: bool,
 }
 
 struct World {
@@ -90,7 +87,6 @@ impl World {
             wall_ahead_ms: 0,
             ahead: Duration::ZERO,
             cache: BTreeMap::new(),
-            is_old: false,
         };
         Self {
             random,
@@ -126,9 +122,7 @@ impl World {
 
     fn hello(&self, from: usize, to: usize) -> Hello {
         let address = &self.nodes[to].members.me.address;
-        let mut hello = self.nodes[from].members.hello(address, self.now(from));
-        hello.roster.take_if(|_| self.nodes[from].is_old || self.nodes[to].is_old);
-        hello
+        self.nodes[from].members.hello(address, self.now(from))
     }
 
     fn heartbeat(&mut self, from: usize, to: usize) {
@@ -207,8 +201,8 @@ impl World {
         if !self.nodes[at].is_running {
             let instance = self.random.next();
             let about = NodeInfo { instance, ..NodeInfo::default() };
-            let Node { members, is_old, .. } = &mut self.nodes[at];
-            let roster = if *is_old { Roster::default() } else { members.roster.clone() };
+            let members = &mut self.nodes[at].members;
+            let roster = members.roster.clone();
             let me = Member { leaves: false, ..members.me.clone() };
             *members = Membership::restore(me, about, Some(roster), &[]);
             (self.nodes[at].is_running, self.nodes[at].frozen) = (true, false);

@@ -39,7 +39,7 @@ const NO_REVISION: &str = "Larder has mounted another revision of this Hugging F
     and the requested revision is not one of its recent commits; mount it as \
     hf://REPOSITORY@REVISION";
 const NO_DESCRIPTION: &str = "larder; the tags and the task of this repository are missing, which \
-                              can change tokenization. Upgrade all nodes of Larder";
+                              can change tokenization";
 const DESCRIPTION_REFUSED: &str = "larder; Larder did not return this repository's metadata, \
     which can change tokenization. For a private or gated repository set HF_TOKEN to a key with \
     s3:ListBucket";
@@ -302,8 +302,7 @@ async fn read_to_end(stream: ReadStream) -> Result<Vec<u8>> {
     Ok(stream.into_stream().try_collect::<Vec<_>>().await?.concat())
 }
 
-/// Reads the repository description. Returns `None` if the node that owns the file runs an older
-/// release that does not store descriptions.
+/// Reads the repository description. Returns `None` if the hub no longer has the commit.
 async fn description(
     filesystem: &Arc<Filesystem>,
     mount: &MountedRepository,

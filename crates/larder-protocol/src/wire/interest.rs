@@ -2,7 +2,7 @@
 //! Messages by which nodes find out who must be told of a change.
 //!
 //! A node that caches metadata *holds* an interest in its [`Topic`], under a lease. One node, the
-//! topic's *registrar*, knows all holders. Earlier releases reject these messages.
+//! topic's *registrar*, knows all holders.
 
 use std::time::Duration;
 

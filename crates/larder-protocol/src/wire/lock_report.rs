@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct ClusterLocks {
     /// By URI, and each holder before those that wait for it.
     pub locks: Vec<LockReport>,
-    /// The nodes that did not answer, or run a release that can't.
+    /// The nodes that did not answer.
     pub unanswered: Vec<String>,
     /// The nodes that have more locks than are listed.
     pub truncated: Vec<String>,

@@ -92,8 +92,7 @@ pub enum PeerOperation {
         span: RangeSpec,
         /// Whether the requester needs attributes.
         attributes: bool,
-        /// The greatest age of cached metadata that will do. Earlier releases always ask the store.
-        #[serde(default)]
+        /// The greatest age of cached metadata that will do.
         age_max: Duration,
         /// The name of the access key whose cache quota is charged for the fetched data.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -118,17 +117,15 @@ pub enum PeerOperation {
         /// owns.
         range: ByteRange,
         /// Whether a user has asked for the load, and not a node that leaves.
-        #[serde(default)]
         displaces: bool,
         /// Whether the peer reads the range as its clients would, from the owners or their relays.
-        /// Earlier releases ignore this, and read what the owners have cached.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_replica: bool,
         /// The access key whose share it counts against.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         share: Option<String>,
     },
-    /// Load the first piece of the version that the store has now. Earlier releases reject this.
+    /// Load the first piece of the version that the store has now.
     LoadFirst {
         /// The file's key.
         key: Key,
@@ -147,10 +144,9 @@ pub enum PeerOperation {
     /// Invalidate the cached metadata of these files, because they were modified.
     Changed(Vec<Key>),
     /// Revalidate these files before their next use, because the store has reported a change.
-    /// Earlier releases reject this.
     Expire(Vec<Key>),
     /// Return the files of all mounts that were changed through the peer within this time, and
-    /// notify `node` of later changes, because it was frozen. Earlier releases reject this.
+    /// notify `node` of later changes, because it was frozen.
     CatchUp {
         /// The requester.
         node: WorkerId,
@@ -180,8 +176,7 @@ pub enum PeerOperation {
         version: Version,
         /// The total length of that version.
         length: u64,
-        /// Count only these bytes. Earlier releases ignore this.
-        #[serde(default)]
+        /// Count only these bytes.
         range: Option<ByteRange>,
     },
 }
@@ -316,14 +311,14 @@ pub trait Peers: Debug + Send + Sync {
     /// Sends a request to a peer and returns its response.
     async fn send_request(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse>;
 
-    /// Returns whether a peer's release serves [`Peers::send_batch`].
-    fn serves_batches(&self, _node: WorkerId) -> bool {
+    /// Returns whether this transport implements [`Peers::send_batch`].
+    fn sends_batches(&self) -> bool {
         false
     }
 
     /// Sends several calls to a peer in one request.
     async fn send_batch(&self, _node: WorkerId, _calls: Vec<PeerCall>) -> Result<PeerAnswers> {
-        Err(Error::unsupported("these peers do not serve batched requests"))
+        Err(Error::unsupported("this transport does not send batches"))
     }
 
     /// Returns all known peers, including currently unreachable ones.

@@ -24,11 +24,9 @@ pub struct PieceRequest {
     pub range: ByteRange,
     /// If `true`, the requester owns the piece and wants only the cached bytes at the start of the
     /// range. Otherwise the peer is considered the owner, and fetches missing data.
-    #[serde(default)]
     #[serde(rename = "only_kept")]
     pub cached_only: bool,
     /// Whether an earlier response for this range failed checksum verification.
-    #[serde(default)]
     #[serde(rename = "doubted")]
     pub had_checksum_error: bool,
     /// The name of the reader's access key, whose cache quota is charged for the fetched data.
@@ -40,10 +38,7 @@ pub struct PieceRequest {
     /// Whether the read belongs to a batch, whose reader knows its next files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_in_batch: bool,
-    /// Whether the requester supports [`PiecePart::Unread`] markers.
-    #[serde(default)]
-    pub wants_unread: bool,
-    /// The requester. Earlier releases don't name themselves.
+    /// The requester. `None` for the data that is sent along with a batched open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reader: Option<WorkerId>,
     /// Set if the requester passes the range on to other nodes. It then also accepts a referral to

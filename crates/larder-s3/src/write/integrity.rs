@@ -2,8 +2,7 @@
 //! Verifies the object size and the checksums given in a CompleteMultipartUpload request.
 //!
 //! Checksums are computed while the parts stream to the store. A mismatch fails the stream before
-//! its end, so the store keeps the old object. No checksums are stored with the staged parts, so
-//! this also works if the node that staged them runs an earlier release.
+//! its end, so the store keeps the old object. No checksums are stored with the staged parts.
 
 use std::{collections::BTreeMap, fmt, vec};
 

@@ -123,9 +123,6 @@ pub(super) async fn list_uploads(
 
 /// Returns the entries that sort after the request's markers. A result longer than the page limit
 /// indicates that another page follows.
-///
-/// Keys are grouped by delimiter here rather than on the nodes that stage the uploads, because
-/// those nodes may run a release without delimiter support.
 async fn entries(
     uploads: &Uploads,
     record: &MountRecord,

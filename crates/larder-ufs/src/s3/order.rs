@@ -28,8 +28,7 @@ use crate::{ListEntry, ListPage, ListRequest, ListStart, capabilities::MissingCa
 use super::{client::ServerKind, list::minio_token_name, store::S3Store};
 
 /// Suffix that marks the continuation tokens that Larder generates. The rest of the token is a key,
-/// as in the tokens of tree-ordered stores. If a node running an older release forwards such a
-/// token to the store, the listing therefore still resumes at about the same position.
+/// as in the tokens of tree-ordered stores.
 const TOKEN_SUFFIX: &str = "!larder-sorted";
 /// Suffix of MinIO's continuation tokens.
 pub(super) const MINIO_TAG: &str = "[minio_cache:v2,return:]";

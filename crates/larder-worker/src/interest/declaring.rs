@@ -30,7 +30,7 @@ const MEMBERS_INTERVAL: Duration = Duration::from_millis(250);
 const STABLE_MIN: Duration = Duration::from_secs(1);
 /// Declarations in flight. All nodes declare at about the same time.
 const CONCURRENCY: usize = 8;
-/// The pause before a withdrawal is sent again. An earlier release never accepts it.
+/// The pause before a withdrawal is sent again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Many failures indicate overload, so the retry delay grows with their number, up to a limit.
 const FAILURES_PER_PAUSE: usize = 4;

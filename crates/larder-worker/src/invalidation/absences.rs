@@ -106,8 +106,8 @@ impl Invalidator {
         }
     }
 
-    /// Sends a watermark to the peers. Errors are ignored, because nodes of older releases reject
-    /// the request. A peer that has timed out is not waited for until it responds in time again.
+    /// Sends a watermark to the peers. Errors are ignored. A peer that has timed out is not waited
+    /// for until it responds in time again.
     async fn send_watermark(&self, mount: &Mount, peers: &Arc<dyn Peers>, to: Timestamp) {
         let touched = || Touched::by_watermark(mount, self.clock.timestamp().since(to));
         let audience = self.interests.audience(mount, &[], touched).await;

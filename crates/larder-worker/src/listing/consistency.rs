@@ -184,7 +184,7 @@ impl PlanGuard {
             interests.select(&interests.audience(mount, &[], touched).await, peers.reachable());
         let ask =
             |node| self.router.tell(mount, node, PeerOperation::Announce(announcement.clone()));
-        // An error counts as no conflict, because earlier releases reject announcements.
+        // An error counts as no conflict, so that a lost peer fails no read.
         let responses = join_all(nodes.into_iter().map(ask)).await;
         let has_conflict = responses.iter().any(|it| matches!(it, Ok(PeerResponse::Conflict)));
         if !has_conflict {

@@ -104,7 +104,6 @@ impl Fetcher {
             share: self.rules.share_of(&file.path),
             is_listed: self.walks.includes(&file.path, self.clock.elapsed()),
             is_in_batch: BatchScope::current().is_some(),
-            wants_unread: true,
             reader: Some(self.router.id),
             relay_offer: None,
             is_referred: false,

@@ -2,8 +2,8 @@
 //! Combines the opens and small reads of batch entries, and notifications under load, into one
 //! request for each peer.
 //!
-//! A call waits a moment for others to the same peer. If the combined request fails, or the peer's
-//! release does not serve it, each call is sent by itself and fails over like any other.
+//! A call waits a moment for others to the same peer. If the combined request fails, each call is
+//! sent by itself and fails over like any other.
 //!
 //! Locking: each lock guards one table, and is held only to add or take an entry.
 
@@ -58,7 +58,7 @@ impl CallBatcher {
         request: PeerRequest,
         describe: impl FnOnce() -> (String, Option<Version>),
     ) -> Result<PeerResponse> {
-        if let Some(scope) = BatchScope::current().filter(|_| peers.serves_batches(node)) {
+        if let Some(scope) = BatchScope::current().filter(|_| peers.sends_batches()) {
             let (file, cached) = describe();
             let call = PeerCall::Open { request: request.clone(), file, cached };
             if let Some(answer) = self.call(peers, node, call).await {
@@ -77,7 +77,7 @@ impl CallBatcher {
         request: PeerRequest,
     ) -> Result<PeerResponse> {
         if BatchScope::current().is_some()
-            && peers.serves_batches(node)
+            && peers.sends_batches()
             && let Some(answer) = self.call(peers, node, PeerCall::Ask(request.clone())).await
         {
             return answer?.response.ok_or_else(incomplete_answer);
@@ -93,7 +93,7 @@ impl CallBatcher {
     ) -> Result<PeerResponse> {
         let in_flight = self.telling.lock().entry(node).or_default().enter();
         if in_flight.count() > ALONE_MAX
-            && peers.serves_batches(node)
+            && peers.sends_batches()
             && let Some(answer) = self.call(peers, node, PeerCall::Ask(request.clone())).await
         {
             return answer?.response.ok_or_else(incomplete_answer);
@@ -112,7 +112,7 @@ impl CallBatcher {
                 return Ok(reply);
             }
             if request.range.length() <= INLINE_MAX
-                && peers.serves_batches(node)
+                && peers.sends_batches()
                 && let Some(answer) = self.call(peers, node, PeerCall::Read(request.clone())).await
             {
                 let reply = answer?.data.and_then(|data| reply_from(data, &request));

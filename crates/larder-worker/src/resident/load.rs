@@ -351,20 +351,15 @@ impl Loader {
         path: &Path,
         status: &FileStatus,
     ) -> u64 {
-        // Nodes of 0.3.0 report the whole file for each piece.
-        let most = match pieces(status.length).get(1) {
-            Some(_) => self.stored_bytes(mount, path, status).await,
-            None => status.length,
-        };
         let counts = stream::iter(pieces(status.length)).map(|(piece, range)| async move {
             let here = self.resident_bytes(mount.content(&path.key, status), range);
-            if here == range.length() || most == 0 {
+            if here == range.length() {
                 return here;
             }
             let holders = self.router.holders_of((mount, path, status), Some((piece, range))).await;
             holders.iter().fold(here, |most, it| most.max(it.bytes)).min(range.length())
         });
-        counts.buffered(CONCURRENT_PIECES).collect::<Vec<_>>().await.iter().sum::<u64>().min(most)
+        counts.buffered(CONCURRENT_PIECES).collect::<Vec<_>>().await.iter().sum()
     }
 
     /// Returns the bytes of a version on all nodes together, up to its length.

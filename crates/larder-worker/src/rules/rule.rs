@@ -231,23 +231,16 @@ impl Rule {
         }
     }
 
-    /// Returns a hash by which nodes compare their rules. For the settings of 0.4.0 it is the same
-    /// as in that release.
+    /// Returns a hash by which nodes compare their rules.
     pub(crate) fn digest(&self) -> u64 {
         let Self { path, pin, ttl, quota, quota_files, freshness, stale_if_error, .. } = self;
         let cache = self.is_cached();
         let prefetch = self.prefetch != Some(false);
         let priority = self.priority.unwrap_or_default();
         let table = self.table.unwrap_or_default();
-        let added = match (freshness, stale_if_error, self.inherits) {
-            (None, None, true) => String::new(),
-            added => format!("{added:?}"),
-        };
-        let text = format!(
-            "Rule {{ path: {path:?}, cache: {cache}, prefetch: {prefetch}, pin: {pin:?}, priority: \
-             {priority:?}, ttl: {ttl:?}, quota: {quota:?}, quota_files: {quota_files:?}, table: \
-             {table:?}, is_cluster_wide: false }}{added}"
-        );
+        let caching = (cache, prefetch, pin, priority, ttl, quota, quota_files);
+        let text =
+            format!("{:?}", (path, caching, table, freshness, stale_if_error, self.inherits));
         FileId::of_uri(&text).0 as u64
     }
 

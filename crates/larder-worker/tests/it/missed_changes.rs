@@ -43,7 +43,7 @@ struct Peer {
     is_cut: AtomicBool,
     /// Whether it is known only from the roster.
     is_absent: bool,
-    /// A mount whose changes it refuses, as an earlier release does if it lacks the mount.
+    /// A mount whose changes it refuses.
     refused: Option<&'static str>,
     notified: Mutex<Vec<String>>,
 }

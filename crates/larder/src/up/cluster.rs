@@ -83,8 +83,6 @@ pub(super) fn join(
         version,
         capacity_bytes,
         now: clock.now(),
-        has_replicator: true,
-        serves_batches: true,
         expire_after_s: settings.expire_after.map(|after| after.0.as_secs()),
         ..NodeInfo::default()
     };
