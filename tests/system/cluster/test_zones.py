@@ -221,7 +221,7 @@ def test_another_zone_gets_the_version_that_replaced_a_listed_one(make_zones, fi
     assert fetched_by_reading(cluster, b, files, proxy) == 0
 
 
-def test_only_a_load_across_zones_needs_this_release(make_cluster, make_zones, fill):
+def test_only_a_load_across_zones_has_the_revision_of_zones(make_cluster, make_zones, fill):
     fill("set", 1)
     for cluster, revision in [(make_cluster(2), 3), (make_zones("aa"), 3), (make_zones("ab"), 4)]:
         assert load_job(cluster.nodes[0], "/lake/set")["choice"]["revision"] == revision

@@ -8,12 +8,11 @@ use std::time::Duration;
 use larder_core::{Error, Result};
 use larder_protocol::wire::job::{Job, JobReport, JobState};
 use larder_replication::{Confirmation, describe_unconfirmed};
-use serde_json::Value;
 
 use crate::{
     engine::{jobs::Jobs, scheduler::Scheduler},
     kinds,
-    state::{lease::GRANT_DURATION, rounds::LEASE_REVISION, tracked::TrackedJob},
+    state::{lease::GRANT_DURATION, tracked::TrackedJob},
 };
 
 /// How long a stop waits for the answers to a node's requests, and then for the job's end.
@@ -70,19 +69,6 @@ impl Scheduler {
             self.registry.with_job(id, check_uncommitted).transpose()?;
         }
         confirmation.peers.retain(|(peer, _)| !job.is_local || peer.id == job.node.to_string());
-        // A release without leases runs only the jobs that such a release has started.
-        if state == JobState::Stopped
-            && kinds::needs_lease(job)
-            && job.options.revision < Some(LEASE_REVISION)
-        {
-            for (_, receipt) in &mut confirmation.peers {
-                if receipt.as_ref().is_ok_and(Value::is_null) {
-                    *receipt = Err(Error::unsupported(
-                        "its release can't tell whether requests are in flight, so upgrade it",
-                    ));
-                }
-            }
-        }
         let unconfirmed = confirmation.unconfirmed();
         if !unconfirmed.is_empty() {
             let nodes = describe_unconfirmed(&unconfirmed);
@@ -119,12 +105,12 @@ impl Scheduler {
         }
     }
 
-    /// Returns whether a job that works only under leases has stopped. None of them is live then.
+    /// Returns whether a job with fixed voters has stopped. None of its leases is live then.
     fn is_fenced(&self, job: &Job) -> bool {
-        let has_stopped = |tracked: &TrackedJob| tracked.last_change.state == JobState::Stopped;
-        kinds::needs_lease(job)
-            && job.options.revision >= Some(LEASE_REVISION)
-            && self.registry.with_job(&job.id, has_stopped) == Some(true)
+        let is_fenced = |it: &TrackedJob| {
+            !it.job.voters.is_empty() && it.last_change.state == JobState::Stopped
+        };
+        self.registry.with_job(&job.id, is_fenced) == Some(true)
     }
 
     /// Waits until this node has nothing in flight for a job, if the job is over.

@@ -11,7 +11,6 @@ use larder_protocol::{
     wire::job::{Job, JobState, Voter},
 };
 use larder_replication::{Peer, describe_unconfirmed};
-use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use crate::{
@@ -166,16 +165,11 @@ impl Scheduler {
         poll.voters = self.remaining_voters(&update.job);
         for (peer, receipt) in peers.iter().zip(receipts) {
             match receipt {
-                // A release without leases does not vote.
-                Ok(Value::Null) => poll.voters.retain(|node| node.to_string() != peer.id),
                 Ok(report) => poll.reports.extend(serde_json::from_value(report).ok()),
                 Err(error) => {
                     tracing::debug!(id, node = peer.id, %error, "a poll was not answered")
                 }
             }
-        }
-        if poll.voters.is_empty() {
-            poll.voters.insert(self.id);
         }
         poll
     }

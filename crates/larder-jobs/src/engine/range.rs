@@ -18,7 +18,7 @@ use crate::{
     engine::{permits::Permits, run::JobRunner, steps::RunningSteps},
     location::metadata::written_at,
     location::{directory::Entry, merge::MergedEntry},
-    select::{file_list::FileList, filter::Selection},
+    select::filter::Selection,
     state::{
         ledger::{BATCH_MAX, VersionDigest, version_digest},
         range_table::{Coverage, range_id},
@@ -100,7 +100,7 @@ impl JobRunner {
         let mut removals = range.removes_max;
         let mut batch = None;
         let mut progress_timer = pin!(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
-        while fence::check().is_ok() && !(is_listed && self.may_finish(&range, &steps)) {
+        while fence::check().is_ok() && !(is_listed && steps.is_empty()) {
             tokio::select! {
                 biased;
                 () = &mut progress_timer => {
@@ -416,19 +416,6 @@ impl JobRunner {
             *batch = Some(LedgerBatch { digests: known, coverage });
         }
         batch.as_mut()?.digests.remove(key)
-    }
-
-    fn may_finish(&self, range: &KeyRange, steps: &RunningSteps) -> bool {
-        steps.is_empty() && !self.awaits_earlier_ranges(range)
-    }
-
-    /// Returns whether `range` must stay open because earlier ranges are unfinished.
-    fn awaits_earlier_ranges(&self, range: &KeyRange) -> bool {
-        let has_earlier =
-            |known: &TrackedJob| known.table.pending(range.round).any(|it| it.after < range.after);
-        range.end.is_none()
-            && self.work.task().file_list.as_ref().is_some_and(FileList::finishes_in_last_range)
-            && self.scheduler.registry.with_job(&self.job.id, has_earlier) == Some(true)
     }
 
     fn is_taken(&self, range: &KeyRange) -> bool {

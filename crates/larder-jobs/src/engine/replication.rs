@@ -45,8 +45,7 @@ const MESSAGE_BYTES_MAX: usize = 448 << 10;
 /// How long a starting node waits to find peers.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a node asks for when it has a peer commit a job. A release without leases saves the job,
-/// and answers with null.
+/// What a node asks for when it has a peer commit a job.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Receipt {

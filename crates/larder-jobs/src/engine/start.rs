@@ -16,7 +16,7 @@ use crate::{
     location::directory::is_local,
     safety::{history::refuse_incomplete_source, whole_mount::refuse_whole_mount},
     select::{file_list::FileList, filter::Filter},
-    state::rounds::{FILTER_REVISION, LEASE_REVISION, LOAD_REVISION, ZONE_REVISION},
+    state::rounds::{REVISION, ZONE_REVISION},
     task::{throttle::Throttle, window::TimeWindow},
     zones,
 };
@@ -166,12 +166,12 @@ impl Jobs {
         let is_confirmed = spec.is_confirmed;
         let scheduler = &self.0;
         scheduler.discover(&spec.work).await?;
-        let load_revision = scheduler.check_zones(&spec)?;
+        let revision = Some(if scheduler.check_zones(&spec)? { ZONE_REVISION } else { REVISION });
         let spec = scheduler.resolve_full_paths(uid, spec).await?;
         let JobSpec { work, options, files, reports_files: names_files, trusts_history, .. } =
             scheduler.resolve_table(uid, spec).await?;
         let kind = kinds::of(&work);
-        let Properties { changes_files, keeps_list_order, .. } = kind.properties();
+        let Properties { keeps_list_order, .. } = kind.properties();
         let order = if keeps_list_order { FileList::in_given_order } else { FileList::sorted };
         let file_list = files.map(order).transpose()?;
         let (places, is_alone) = scheduler.resolve_mounts(&work, &options)?;
@@ -181,9 +181,6 @@ impl Jobs {
         let is_shared =
             |list: &&FileList| !is_local && list.keys.len() > 1 && scheduler.peers.get().is_some();
         let named_files_digest = file_list.as_ref().filter(is_shared).map(FileList::digest);
-        let has_patterns = !options.include.is_empty() || !options.exclude.is_empty();
-        let revision = (changes_files || has_patterns || options.links).then_some(FILTER_REVISION);
-        let revision = load_revision.or(revision);
         let mut job = Job {
             id: scheduler.new_job_id(),
             is_local: is_local || (file_list.is_some() && named_files_digest.is_none()),
@@ -198,7 +195,7 @@ impl Jobs {
             voters: Vec::new(),
         };
         if kinds::needs_lease(&job) {
-            (job.voters, job.options.revision) = (scheduler.choose_voters(), Some(LEASE_REVISION));
+            job.voters = scheduler.choose_voters();
         }
         scheduler.check_no_cycle(&job).await?;
         let context = scheduler.context(&job);
@@ -332,15 +329,12 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Rejects a load into an unknown zone. Returns the revision that a load needs: an earlier
-    /// release would load its part of the files into its own zone only.
-    fn check_zones(&self, JobSpec { work, options, .. }: &JobSpec) -> Result<Option<u8>> {
-        let JobKind::Load { path } = work else { return Ok(None) };
+    /// Rejects a load into an unknown zone. Returns whether the job is a load that involves zones.
+    fn check_zones(&self, JobSpec { work, options, .. }: &JobSpec) -> Result<bool> {
+        let JobKind::Load { path } = work else { return Ok(false) };
         let mount = path.parse::<Path>()?.mount;
         zones::check_known(&self.filesystem, &mount, &options.zones)?;
-        let has_zones =
-            !options.zones.is_empty() || self.filesystem.admin().zones(&mount).len() > 1;
-        Ok(Some(if has_zones { ZONE_REVISION } else { LOAD_REVISION }))
+        Ok(!options.zones.is_empty() || self.filesystem.admin().zones(&mount).len() > 1)
     }
 
     fn new_job_id(&self) -> String {

@@ -2,9 +2,7 @@
 //! Jobs over an explicit list of files. Each file is requested individually; nothing is listed.
 //!
 //! The ranges of a job are bounded by strings that ascend. For a sorted list, these are its keys.
-//! For a list in another order they are positions, which start with NUL and so precede every key: a
-//! release that sorts every list finds no file in those ranges, and all in the last one. So the
-//! last one must not finish before the others, or a downgrade would skip their files.
+//! For a list in another order they are positions, which start with NUL as no key does.
 
 use std::{collections::HashSet, ops::Range, sync::Arc};
 
@@ -77,11 +75,6 @@ impl FileList {
             false => format!("\0{end:012}"),
         });
         (&self.keys[start..end], bound)
-    }
-
-    /// Returns whether the last range must finish after all others.
-    pub(crate) fn finishes_in_last_range(&self) -> bool {
-        !self.is_sorted
     }
 
     fn positions(&self, after: &str, end: Option<&str>) -> Range<usize> {

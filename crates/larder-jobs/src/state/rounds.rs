@@ -25,13 +25,8 @@ pub(crate) const REMOVE_MARKERS: u8 = COUNT_UNCACHED;
 /// Sentinel for "all rounds are done".
 pub(crate) const FINISHED: u8 = 5;
 
-/// The [`JobOptions::revision`](larder_protocol::wire::job::JobOptions::revision) of a job whose
-/// nodes must know today's filters, links and rounds.
-pub(crate) const FILTER_REVISION: u8 = 1;
-/// The revision of a job whose nodes must also hold leases.
-pub(crate) const LEASE_REVISION: u8 = 2;
-/// The revision of a load whose nodes must know all its rounds.
-pub(crate) const LOAD_REVISION: u8 = 3;
+/// The [`JobOptions::revision`](larder_protocol::wire::job::JobOptions::revision) of a new job.
+pub(crate) const REVISION: u8 = 3;
 /// The revision of a load whose nodes must fill other zones too. This release knows no later one.
 pub(crate) const ZONE_REVISION: u8 = 4;
 

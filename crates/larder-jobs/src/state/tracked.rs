@@ -116,10 +116,6 @@ impl TrackedJob {
     /// Merges an update from a peer or from disk. Returns whether it changed anything.
     pub(super) fn merge(&mut self, update: JobUpdate) -> bool {
         let mut is_new = self.merge_state(update.state_change);
-        // A release without leases passes a job on without its voters.
-        if self.job.voters.len() < update.job.voters.len() {
-            (self.job.voters, is_new) = (update.job.voters, true);
-        }
         for range in update.ranges {
             is_new |= self.table.merge(range);
         }

@@ -32,8 +32,8 @@ pub(crate) struct Copier {
     pub(super) moves: bool,
     /// Whether files that exist only at the destination are removed.
     pub(super) removes_extra: bool,
-    /// Whether the job may use the rounds after the second. This is `false` for a job without a
-    /// revision, which may be shared with older nodes that do not support those rounds.
+    /// Whether the job may use the rounds after the second. This is `false` for a stored job
+    /// without a revision, which resumes as it began.
     pub(crate) has_late_rounds: bool,
     pub(super) match_policy: MatchPolicy,
     /// Copies from the destination to `--backup-dir`, if that is set.

@@ -52,7 +52,7 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
     /// The nodes whose majority grants the job's leases. Empty if the job changes no files, or was
-    /// started by a release without leases.
+    /// stored by a release without leases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<Voter>,
 }
@@ -177,7 +177,7 @@ pub struct StateChange {
     #[serde(rename = "course")]
     pub state: JobState,
     /// The state in which the job ends once none of its leases can be live. Until then `state` is
-    /// `Paused`, which is what a release without leases acts on.
+    /// `Paused`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<JobState>,
     /// The fatal error that stopped the job, if any.

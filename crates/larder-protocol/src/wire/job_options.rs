@@ -90,8 +90,8 @@ pub struct JobOptions {
     /// A load caches only the names, lengths and versions of files, on the node that starts it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_metadata_only: bool,
-    /// The revision of the job's filter, copy and removal rules, set by the node. Older nodes
-    /// reject the job because they don't know this field, so they can't apply outdated rules to it.
+    /// The revision of the job's filter, copy and removal rules, set by the node. A node takes
+    /// no part in a job of a later revision than it knows. Stored jobs may have any earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u8>,
 }
