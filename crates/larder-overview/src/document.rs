@@ -93,7 +93,7 @@ struct NodeSummary {
     report: NodeReport,
     /// `None` if the node did not report.
     figures: Option<TrafficStats>,
-    /// `None` if the node did not report, or its release does not record activity.
+    /// `None` if the node did not report.
     #[serde(default)]
     activity: Option<ActivitySummary>,
     disks: Vec<DiskReport>,
@@ -188,7 +188,7 @@ impl Overview {
             selected.filter_map(|(_, view)| view.as_ref()).chain([&departed]).collect();
         let mut sum = Period::default();
         selected.iter().for_each(|it| sum.add(&it.past.sum));
-        let activity: Vec<_> = selected.iter().filter_map(|it| it.activity.as_ref()).collect();
+        let activity: Vec<_> = selected.iter().map(|it| &it.activity).collect();
         let records = filesystem.mounts();
         let mounts = records.iter().filter(|record| viewer.sees_mount(record)).map(|record| {
             let stores = || views().filter_map(|it| it.stores.get(record.name.as_str()));
@@ -259,12 +259,12 @@ impl StatsInterval {
 impl NodeSummary {
     fn of(report: NodeReport, view: Option<NodeView>, is_owner: bool) -> Self {
         let figures = view.as_ref().map(|it| it.past.sum.total());
-        let NodeView { activity, mut disks, stuck_files, pending_writes, broken_files, .. } =
+        let activity = view.as_ref().map(|it| ActivitySummary::of(it.activity.values()));
+        let NodeView { mut disks, stuck_files, pending_writes, broken_files, .. } =
             view.unwrap_or_default();
         for disk in disks.iter_mut().filter(|_| !is_owner) {
             (disk.directory, disk.fault) = (String::new(), None);
         }
-        let activity = activity.map(|it| ActivitySummary::of(it.values()));
         Self { report, figures, activity, disks, stuck_files, pending_writes, broken_files }
     }
 }

@@ -36,10 +36,8 @@ pub(crate) fn of(nodes: &[(NodeReport, Option<NodeView>)], is_owner: bool) -> Ve
             all.extend((node.state != "away").then(|| missing(name)));
             continue;
         };
-        let problems = view.problems.clone();
-        let problems = problems.unwrap_or_else(|| health::of_earlier_release(&node.address, view));
-        for problem in problems.into_iter().filter(|it| it.verdict != Verdict::Ok) {
-            let mut finding = Finding::of(problem, is_owner);
+        for problem in view.problems.iter().filter(|it| it.verdict != Verdict::Ok) {
+            let mut finding = Finding::of(problem.clone(), is_owner);
             // Every node reports on all members. A peer's report only adds what is not seen here.
             if at > 0 && finding.check == health::MEMBERS {
                 let is_as_bad = |it: &Finding| it.is_failure >= finding.is_failure;

@@ -17,7 +17,7 @@ use larder_control::{
 };
 use larder_core::StoreKind;
 
-use crate::{NodeView, pending_writes::is_failing};
+use crate::pending_writes::is_failing;
 
 /// The suggested fix for unreachable nodes.
 const AWAY_REMEDY: &str = "start the missing nodes, or run `larder forget NODE` for any that is \
@@ -77,24 +77,6 @@ pub fn stops_serving(problem: &HealthProblem) -> bool {
     problem.verdict == Fail && CHECKS.iter().any(|it| it.name == problem.check && it.stops_serving)
 }
 
-/// Runs the checks that are possible for a peer whose release does not run them itself.
-pub(crate) fn of_earlier_release(address: &str, view: &NodeView) -> Vec<HealthProblem> {
-    let mut report = Report::new(address);
-    if view.stuck_files != Some(0) {
-        report.start("writes").add(Fail, "");
-    }
-    for (name, _) in view.stores.iter().filter(|(_, (error, _))| error.is_some()) {
-        let summary = format!("Requests to a store are failing on {address}");
-        report.start("mount").add_as(Fail, summary, "").private_summary = Some(store_summary(name));
-    }
-    (1..).zip(&view.disks).for_each(|(number, it)| disk(report.start("cache"), number, it));
-    view.job_failures.iter().for_each(|it| job(report.start("jobs"), it));
-    if view.broken_files > 0 {
-        report.start("files").add(Warn, "");
-    }
-    report.problems
-}
-
 const fn check(
     name: &'static str,
     failure: &'static str,
@@ -121,11 +103,6 @@ impl<'a> Report<'a> {
     fn new(address: &'a str) -> Self {
         let node = if address.is_empty() { "this node" } else { address };
         Self { node, check: &CHECKS[0], problems: Vec::new() }
-    }
-
-    fn start(&mut self, name: &str) -> &mut Self {
-        self.check = CHECKS.iter().find(|it| it.name == name).unwrap_or(self.check);
-        self
     }
 
     /// Adds a problem of the current check, with its usual summary and command.

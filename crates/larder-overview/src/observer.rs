@@ -52,11 +52,9 @@ pub trait OverviewPeers: Debug + Send + Sync {
 
 /// The statistics and health that a node reports about itself.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct NodeView {
     pub(crate) past: HistoryRange,
-    /// `None` from a release that does not record it.
-    pub(crate) activity: Option<ActivitySteps>,
+    pub(crate) activity: ActivitySteps,
     pub(crate) disks: Vec<DiskReport>,
     pub(crate) rules: Vec<RuleReport>,
     /// Per mount: the error of the last store request, and the number of reads delayed by a limit.
@@ -64,13 +62,12 @@ pub struct NodeView {
     /// The number of written files whose upload to the store is stuck; `None` if the disk does not
     /// respond.
     pub(crate) stuck_files: Option<u64>,
-    /// `None` while the node starts, if the disk does not respond, or from a release that does not
-    /// report them.
+    /// `None` while the node starts, or if the disk does not respond.
     pub(crate) pending_writes: Option<PendingWrites>,
     pub(crate) broken_files: usize,
     pub(crate) job_failures: Vec<JobFailure>,
-    /// The results of the health checks. `None` from a release that does not run them.
-    pub(crate) problems: Option<Vec<HealthProblem>>,
+    /// The results of the health checks. Empty while the node starts.
+    pub(crate) problems: Vec<HealthProblem>,
 }
 
 /// Callback that returns this node's status.
@@ -260,7 +257,7 @@ impl StatsRecorder {
         let query = move || {
             let history = &state.history;
             let seconds = seconds.into();
-            (history.query(now, seconds), Some(history.query_activity(now, seconds)))
+            (history.query(now, seconds), history.query_activity(now, seconds))
         };
         let (past, activity) = unblock(query).await?;
         let stores = report.mounts.into_iter().map(|mount| {
@@ -284,9 +281,10 @@ impl StatsRecorder {
         };
         // A node that is starting has no status yet.
         let Some(status) = self.status.get() else { return Ok(view) };
-        let StatusDocument { waiting, broken_files, job_failures, mut problems, .. } =
+        let StatusDocument { waiting, broken_files, job_failures, problems, .. } =
             status.0().await?;
-        problems.iter_mut().for_each(|it| it.truncate(PROBLEMS_MAX));
+        let mut problems = problems.unwrap_or_default();
+        problems.truncate(PROBLEMS_MAX);
         let pending_writes = waiting.as_ref().map(PendingWrites::of);
         let stuck_files = waiting.map(|waiting| {
             let is_stuck = |state| matches!(state, WaitingState::Refused | WaitingState::Left);

@@ -47,8 +47,8 @@ impl TrafficStats {
         }
     }
 
-    /// Returns the hit ratio, or `None` before the first read. Capped at 1, since nodes of earlier
-    /// releases can count more hits than reads.
+    /// Returns the hit ratio, or `None` before the first read. Capped at 1, since saved history
+    /// can have more hits than reads.
     pub fn hit_ratio(&self) -> Option<f64> {
         (self.reads > 0).then(|| (self.hits as f64 / self.reads as f64).min(1.0))
     }

@@ -108,7 +108,7 @@ def test_teams_and_pending_writes_come_before_the_graphs(page, larder, origin, b
     pending = {"files": 101, "bytes": 1 << 20, "since": told["now"], "failing_files": 2, "kept_files": 1, "kept_bytes": 5}
     told["nodes"] += [
         {**node, "address": "away", "figures": None, "pending_writes": None},
-        {**node, "address": "old", "stuck_files": 3, "pending_writes": None},
+        {**node, "address": "new", "stuck_files": 3, "pending_writes": None},
         {**node, "address": "<b>writer", "pending_writes": pending},
     ]
     sign_in(page, larder)
@@ -120,7 +120,7 @@ def test_teams_and_pending_writes_come_before_the_graphs(page, larder, origin, b
     page.route("**/overview*", lambda it: it.fulfill(json=told))
     expect(page.locator("#writes tbody tr")).to_have_text([
         re.compile(r"<b>writer101 files, 1\sMiBwaiting since .*at least 2 files1 file, 5\sB"),
-        re.compile(r"oldunknown.*earlier release3 files failing or set aside"),
+        re.compile(r"newunknown.*is starting3 files failing or set aside"),
         "awayunknownthe node is not responding",
     ])
     expect(page.locator("#teams")).to_contain_text("Reads without a key: 7.")
@@ -236,10 +236,10 @@ def test_graphs_have_gaps_local_times_and_tooltips(page, larder):
     busy = {**gap, "nodes": 1, "bytes_per_second": {"cache": 3 << 20}, "latency": latency}
     points = [{**(gap if 100 <= at < 110 and at != 105 else busy), "at": start + at * 600_000} for at in range(145)]
     told["timeline"].update(points=points, total={"bytes": {"cache": 1 << 30}, "errors": {}, "latency": latency, "read_latency": {}})
-    told["nodes"].append({**told["nodes"][0], "id": "old", "address": "<b>old</b>", "activity": None})
+    told["nodes"].append({**told["nodes"][0], "id": "away", "address": "<b>away</b>", "figures": None, "activity": None})
     page.route("**/overview*", lambda it: it.fulfill(json=told))
     page.goto(larder.http)
-    expect(page.locator("#missing")).to_contain_text("<b>old</b>: an earlier release")
+    expect(page.locator("#missing")).to_contain_text("<b>away</b>: no response")
     expect(page.get_by_label("Errors. No errors")).to_be_visible()
     plot, tooltip = page.get_by_label("Throughput by source"), page.locator("#tooltip")
     values = ["0 B/s", "1 MiB/s", "2 MiB/s", "3 MiB/s"]

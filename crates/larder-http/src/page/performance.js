@@ -65,11 +65,6 @@ function trafficGraphs({ timeline }) {
 /** Names the nodes that the graphs lack. @param {Api["Overview"]} overview */
 function missingFromGraphs(overview) {
   const missing = selectedNodes(overview).filter((it) => !it.activity);
-  /** @param {Api["Node"][]} nodes @param {string} reason */
-  const sentence = (nodes, reason) =>
-    nodes.length ? [styled("warn", `The graphs lack ${nodes.length > 3 ? `${nodes.length} nodes` : nodes.map(nodeName).join(", ")}: ${reason}. `)] : [];
-  return [
-    ...sentence(missing.filter((it) => !it.figures), "no response"),
-    ...sentence(missing.filter((it) => it.figures), "an earlier release does not record them"),
-  ];
+  const names = missing.length > 3 ? `${missing.length} nodes` : missing.map(nodeName).join(", ");
+  return missing.length ? [styled("warn", `The graphs lack ${names}: no response. `)] : [];
 }

@@ -73,7 +73,7 @@ const hasStuckWrites = (node) => !!(node.stuck_files || node.pending_writes?.fai
 /** The cells for a node's pending, failing and set-aside files. @param {Api["Node"]} node */
 function pendingWrites({ pending_writes: it, figures, stuck_files }) {
   if (!it) {
-    const reason = !figures ? "the node is not responding" : stuck_files === null ? "its state directory is not responding" : "the node is starting, or runs an earlier release";
+    const reason = !figures ? "the node is not responding" : stuck_files === null ? "its state directory is not responding" : "the node is starting";
     return [withNote(styled("warn", "unknown"), reason), stuck_files ? styled("bad", `${fileCount(stuck_files)} failing or set aside`) : "", ""];
   }
   return [
