@@ -6,7 +6,7 @@
 //! Its name begins with a random number that identifies the process.
 //!
 //! The scratch objects of a probe in progress are recorded too, so that they can be removed. Such a
-//! file has two lines: `probe` and the bucket, then the key. Releases up to 0.4 ignore it.
+//! file has two lines: `probe` and the bucket, then the key.
 
 use std::{
     fs::DirEntry,
