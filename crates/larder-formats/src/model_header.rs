@@ -3,16 +3,11 @@
 //!
 //! The header is untrusted. Nothing is allocated for a count or length that it merely declares.
 
-use std::{fmt, ops::ControlFlow};
-
-use serde::{
-    Deserializer,
-    de::{Error, IgnoredAny, MapAccess, Visitor},
-};
+use std::ops::ControlFlow;
 
 use crate::{
     reader::little_endian,
-    tensors::{HEADER_MAX, Tensor},
+    tensors::{HEADER_MAX, for_each_tensor},
 };
 
 const TENSORS_MAX: usize = 1 << 16;
@@ -61,35 +56,15 @@ fn safetensors(header: &mut Header<'_>) -> Result<Tensors, Stop> {
         return Err(Stop::Invalid("neither safetensors nor GGUF"));
     }
     let mut json = serde_json::Deserializer::from_slice(header.take(length)?);
-    json.deserialize_map(TensorOffsetVisitor { data_start: header.position })
-        .map_err(|_| Stop::Invalid("invalid safetensors header"))
-}
-
-struct TensorOffsetVisitor {
-    data_start: u64,
-}
-
-impl<'de> Visitor<'de> for TensorOffsetVisitor {
-    type Value = Tensors;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a map of tensor names to tensors")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Tensors, A::Error> {
-        let mut tensors = Vec::new();
-        while let Some(name) = entries.next_key::<String>()? {
-            if name == "__metadata__" {
-                entries.next_value::<IgnoredAny>()?;
-            } else if tensors.len() < TENSORS_MAX {
-                let (offset, _) = entries.next_value::<Tensor>()?.data_offsets;
-                tensors.push((name, self.data_start.saturating_add(offset)));
-            } else {
-                return Err(A::Error::custom(TOO_MANY));
-            }
+    let mut tensors = Tensors::new();
+    let parsed = for_each_tensor(&mut json, |name, range| {
+        if tensors.len() == TENSORS_MAX {
+            return Err(TOO_MANY);
         }
-        Ok(tensors)
-    }
+        tensors.push((name, header.position.saturating_add(range.start)));
+        Ok(())
+    });
+    parsed.map(|()| tensors).map_err(|_| Stop::Invalid("invalid safetensors header"))
 }
 
 fn gguf(header: &mut Header<'_>) -> Result<Tensors, Stop> {

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! safetensors and NumPy, whose headers declare how many bytes follow.
 
-use std::{fmt, io::Read};
+use std::{fmt, io::Read, ops::Range};
 
 use serde::{
     Deserialize, Deserializer,
-    de::{IgnoredAny, MapAccess, Visitor},
+    de::{Error, IgnoredAny, MapAccess, Visitor},
 };
 
 use crate::reader::{ParseResult, RangeReader, TOO_SHORT, ensure};
@@ -26,40 +26,53 @@ pub(crate) fn safetensors(file: &mut RangeReader) -> ParseResult {
     // the parser must buffer.
     let _lease = file.lease(2 * length)?;
     let mut header = serde_json::Deserializer::from_reader(file.by_ref().take(length));
-    let (end, bytes) = header.deserialize_map(TensorExtentVisitor)?;
+    let mut end = 0;
+    let mut bytes = 0_u64;
+    for_each_tensor(&mut header, |_, range| {
+        end = end.max(range.end);
+        bytes = bytes.saturating_add(range.end.wrapping_sub(range.start));
+        Ok(())
+    })?;
     header.end()?;
     ensure(bytes == end, "tensors overlap or leave gaps")?;
     ensure(end == file.remaining(), SIZE_MISMATCH)
 }
 
-/// Finds the end offset of the last tensor and the total size of all tensors.
-struct TensorExtentVisitor;
-
-#[derive(Deserialize)]
-pub(crate) struct Tensor {
-    pub(crate) data_offsets: (u64, u64),
+/// Parses a safetensors header, and calls `visit` with the name of each tensor and its range in the
+/// data. It keeps no tensor, and stops at the first error of `visit`.
+pub(crate) fn for_each_tensor<'de, D: Deserializer<'de>>(
+    header: D,
+    visit: impl FnMut(String, Range<u64>) -> Result<(), &'static str>,
+) -> Result<(), D::Error> {
+    header.deserialize_map(TensorVisitor(visit))
 }
 
-impl<'de> Visitor<'de> for TensorExtentVisitor {
-    type Value = (u64, u64);
+struct TensorVisitor<F>(F);
+
+#[derive(Deserialize)]
+struct Tensor {
+    data_offsets: (u64, u64),
+}
+
+impl<'de, F: FnMut(String, Range<u64>) -> Result<(), &'static str>> Visitor<'de>
+    for TensorVisitor<F>
+{
+    type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("a map of tensor names to tensors")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut tensors: A) -> Result<Self::Value, A::Error> {
-        let mut end = 0;
-        let mut bytes = 0_u64;
+    fn visit_map<A: MapAccess<'de>>(mut self, mut tensors: A) -> Result<(), A::Error> {
         while let Some(name) = tensors.next_key::<String>()? {
             if name == "__metadata__" {
                 tensors.next_value::<IgnoredAny>()?;
             } else {
-                let (first, last) = tensors.next_value::<Tensor>()?.data_offsets;
-                end = end.max(last);
-                bytes = bytes.saturating_add(last.wrapping_sub(first));
+                let (start, end) = tensors.next_value::<Tensor>()?.data_offsets;
+                self.0(name, start..end).map_err(A::Error::custom)?;
             }
         }
-        Ok((end, bytes))
+        Ok(())
     }
 }
 
