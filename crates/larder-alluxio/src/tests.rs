@@ -81,9 +81,7 @@ fn files_are_read_in_the_encodings_of_editors() {
     for bytes in [
         marked.clone().into_bytes(),
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        text.chars().map(|it| u8::try_from(it).unwrap()).collect(),
-        [b"# Z\xfcrich\n", text.as_bytes()].concat(),
+        marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
     ] {
         assert_eq!(run(&bytes, None).unwrap().mount_values("uri"), ["s3://lake/é"], "{bytes:?}");
     }

@@ -160,9 +160,7 @@ def test_files_as_people_save_them(tmp_path):
     typed = "".join(f"  {it.replace('=', ' : ', 1)} \t\n\n! a\\\n" for it in SITE.splitlines())
     pairs = [
         (SITE.replace("\n", end).encode(encoding), TABLE.replace("\n", end).encode(encoding))
-        for end, encoding in [
-            ("\r\n", "utf-8-sig"), ("\r\n", "utf-16"), ("\n", "utf-16-be"), ("\r", "latin-1"),
-        ]
+        for end, encoding in [("\r\n", "utf-8-sig"), ("\r\n", "utf-16"), ("\r", "utf-8")]
     ]
     pairs += [
         (typed, session),
@@ -228,12 +226,14 @@ def test_unsupported_mounts_are_named_and_stay_mapped(tmp_path):
     (f"{MINIMAL}a=C:\\users", None, "site:2: \\u is not followed"),
     ("", None, "found no mount"),
     (b"PK\x03\x04\x00\x00", None, "not a text file"),
+    (SITE.encode("latin-1"), None, "site is not a text file in UTF-8"),
+    (MINIMAL, TABLE.encode("utf-16-be"), "table is not a text file in UTF-8"),
     (TABLE, None, "pass it with --mounts"),
     (MINIMAL, "Failed to connect to master\n", "lists no mounts"),
     (MINIMAL, entry("s3://one", "/") + entry("s3://two", "/b")[:80], "table:2: incomplete"),
     (MINIMAL, entry("s3://one", "/") + entry("s3://two", "/"), "listed twice"),
     (MINIMAL, entry("s3://one\n/wrapped", "/"), "table:2: incomplete"),
-], ids=range(13))
+], ids=range(15))
 def test_bad_input_writes_nothing(tmp_path, site, table, message):
     imported = Imported(tmp_path, site, table, code=2)
     assert message in imported.stderr
@@ -305,6 +305,7 @@ def random_properties(generator):
 def test_properties_parse_as_in_java(tmp_path):
     files = [tmp_path / f"{seed}.properties" for seed in range(60)]
     for seed, file in enumerate(files):
+        # Java reads Latin-1, and Larder the same text in UTF-8.
         file.write_bytes(random_properties(random.Random(seed)).encode("latin-1"))
     program = ROOT / "tests/system/programs/alluxio/DumpProperties.java"
     dump = subprocess.check_output(["java", "-XX:TieredStopAtLevel=1", program, *files], text=True)
@@ -313,7 +314,7 @@ def test_properties_parse_as_in_java(tmp_path):
         index, key, value = line.split(",")
         of_java[int(index)][bytes.fromhex(key).decode()] = bytes.fromhex(value).decode()
     for file, expected in zip(files, of_java, strict=True):
-        imported = Imported(tmp_path / file.stem, file.read_bytes(), None, "--json")
+        imported = Imported(tmp_path / file.stem, file.read_bytes().decode("latin-1").encode(), None, "--json")
         values = "".join(f"<{expected.pop(f'k.{number}')}>" for number in range(8))
         assert imported.mounts["root"]["uri"] == f"s3://lake/{values}", file
         skipped = json.loads(imported.stdout)["not_imported"]

@@ -8,6 +8,8 @@
 
 use std::collections::HashMap;
 
+use encoding_rs::UTF_8;
+
 /// The values of a section, keyed by lowercase setting name.
 pub(super) type Values = HashMap<String, String>;
 
@@ -22,7 +24,8 @@ pub(super) fn sections(bytes: &[u8]) -> HashMap<String, Values> {
     // The current section, and the current setting with its indentation.
     let mut section: Option<String> = None;
     let mut setting: Option<(String, usize)> = None;
-    for line in text(bytes).lines() {
+    let (text, ..) = UTF_8.decode(bytes);
+    for line in text.split(['\r', '\n']) {
         let line = without_comment(line);
         let bare = line.trim();
         if bare.is_empty() {
@@ -61,22 +64,6 @@ pub(super) fn nested_value<'a>(value: &'a str, name: &str) -> Option<&'a str> {
     let lines = value.strip_prefix('\n')?.lines();
     let found = lines.filter_map(|line| line.split_once('=')).find(|(key, _)| key.trim() == name);
     found.map(|(_, value)| value.trim())
-}
-
-/// Decodes a UTF-8 or UTF-16 file and normalizes its line endings.
-fn text(bytes: &[u8]) -> String {
-    let wide = |bytes: &[u8], letter: fn([u8; 2]) -> u16| {
-        let letters = bytes.as_chunks::<2>().0.iter().map(|pair| letter(*pair));
-        String::from_utf16_lossy(&letters.collect::<Vec<_>>())
-    };
-    let text = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    // Old editors end lines with a carriage return alone.
-    text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 /// Strips a full-line comment, or a trailing ` #` comment unless the value is free text. A trailing
