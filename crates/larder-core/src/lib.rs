@@ -42,7 +42,6 @@ pub mod range;
 mod range_header;
 pub mod request;
 pub mod retry;
-mod rfc3339;
 pub mod signal;
 pub mod size;
 pub mod status;

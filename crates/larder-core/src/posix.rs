@@ -14,7 +14,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::{Attributes, Owners, Ownership, rfc3339};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use crate::{Attributes, Owners, Ownership};
 
 const MODE: &str = "mode";
 const MODIFIED: &str = "mtime";
@@ -96,15 +98,22 @@ fn permissions(text: &str) -> Option<u16> {
 
 pub(crate) fn time(text: &str) -> Option<SystemTime> {
     if text.contains(':') {
-        return rfc3339::parse(text);
+        return OffsetDateTime::parse(text, &Rfc3339).ok().map(SystemTime::from);
     }
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let (is_before, seconds) = match seconds.strip_prefix('-') {
         Some(seconds) => (true, seconds),
         None => (false, seconds),
     };
-    let distance = Duration::new(seconds.parse().ok()?, rfc3339::nanoseconds(fraction)?);
+    let distance = Duration::new(seconds.parse().ok()?, nanoseconds(fraction)?);
     if is_before { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) }
+}
+
+/// Parses the decimal places of a second.
+fn nanoseconds(digits: &str) -> Option<u32> {
+    let padded = digits.bytes().chain(std::iter::repeat(b'0')).take(9);
+    let is_number = digits.bytes().all(|digit| digit.is_ascii_digit());
+    is_number.then(|| padded.fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0')))
 }
 
 pub(crate) fn format_time(time: SystemTime) -> String {
@@ -161,6 +170,7 @@ mod tests {
         {
             assert_eq!(time(malformed), None, "{malformed}");
         }
+        assert_eq!(time("2023-02-30T22:13:20Z"), None);
         assert_eq!(time("99999999999999999999"), None);
         assert_eq!(time(&u64::MAX.to_string()), None);
     }

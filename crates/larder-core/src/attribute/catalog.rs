@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The kinds of attribute, and the fields of [`Attributes`] that belong to each.
 
-use crate::{Attributes, UnixMillis, identity, rfc3339};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use crate::{Attributes, UnixMillis, identity};
 
 /// The storage classes whose objects must be restored before they can be read.
 const ARCHIVE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
@@ -375,9 +377,10 @@ impl Attributes {
         }
     }
 
-    /// Returns the end of an S3 object's retention.
+    /// Returns the end of an S3 object's retention, in whole seconds.
     pub fn retained_until(&self) -> Option<UnixMillis> {
-        rfc3339::whole_seconds(self.field(field::S3_RETAIN_UNTIL)?)
+        let until = OffsetDateTime::parse(self.field(field::S3_RETAIN_UNTIL)?, &Rfc3339).ok()?;
+        Some(UnixMillis(until.unix_timestamp() * 1_000))
     }
 
     /// Removes a retention that has ended. It protects nothing, and S3 rejects it on a write.
