@@ -120,6 +120,22 @@ def test_a_mount_below_a_prefix_keeps_its_names(make_larder, origin, bucket):
     assert [e["Key"] for e in origin.s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["it's"]
 
 
+def test_metadata_is_signed_in_utf8_and_refused_in_latin1(writable, origin, bucket):
+    def put(key, value):
+        signed = AWSRequest("PUT", f"{writable.url}/lake/{key}", data=b"a")
+        S3SigV4Auth(Credentials(writable.access, writable.secret), "s3", "us-east-1").add_auth(signed)
+        headers = {**signed.headers, "Content-Type": "a/b", "Content-Disposition": value}
+        urllib.request.urlopen(urllib.request.Request(signed.url, b"a", headers, method="PUT"), timeout=30)
+
+    value = 'attachment;  filename="Jürgen"'
+    put("utf8", value.encode())
+    stored = origin.s3.head_object(Bucket=bucket, Key="utf8")["ContentDisposition"]
+    assert stored.encode("latin-1").decode() == value
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        put("latin1", value.encode("latin-1"))
+    assert refused.value.code == 400 and b"content-disposition is not UTF-8" in refused.value.read()
+
+
 def test_the_store_decides_and_its_code_comes_back(writable, larder, origin, bucket):
     s3 = writable.s3
     put = {"Bucket": "lake", "Key": "k"}

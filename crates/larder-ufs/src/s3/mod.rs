@@ -59,7 +59,6 @@ mod step;
 mod store;
 mod swap;
 mod transcoding;
-mod unicode;
 mod upload;
 mod validation;
 mod versions;

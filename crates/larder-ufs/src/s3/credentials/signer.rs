@@ -1,26 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Signature Version 4, with the cached credentials of [`super::chain`].
 
-use std::sync::{Arc, LazyLock};
+use std::{sync::Arc, time::SystemTime};
 
-use http::{HeaderMap, HeaderValue, request::Parts};
+use aws_sigv4::{
+    http_request::{
+        self, PayloadChecksumKind, PercentEncodingMode, SignableBody, SignableRequest,
+        SigningSettings, UriPathNormalizationMode,
+    },
+    sign::v4::SigningParams,
+};
+use http::{HeaderValue, header::AUTHORIZATION, request::Parts};
 use larder_core::{Clock, Credentials, Error, Result};
-use reqsign_aws_v4::{Credential, RequestSigner};
-use reqsign_core::{Context, SignRequest, SigningCredential, time::Timestamp};
-use reqsign_crypto_rustcrypto::RustCryptoProvider;
+use reqsign_aws_v4::Credential;
 
 use crate::{
     environment::Environment,
     http::{
         StoreHttpClient as HttpClient,
         authenticate::Authenticator,
-        credentials::{CredentialCache, RENEW_BEFORE, Secret},
+        credentials::{CredentialCache, Secret},
     },
-    s3::unicode,
     settings::S3Config,
 };
 
 use super::chain::CredentialChain;
+
+/// The header in which a caller may declare the hash of the payload, or its framing.
+const CONTENT_SHA256: &str = "x-amz-content-sha256";
 
 /// Signs requests, unless the mount is anonymous.
 #[derive(derive_more::Debug)]
@@ -58,13 +65,14 @@ impl Authenticator for AwsAuthenticator<'_> {
     type Credential = Credential;
 
     async fn sign(&self, head: &mut Parts) -> Result<Option<Arc<Credential>>> {
-        let scope = (self.service, self.region);
         if let Some(keys) = self.client_keys {
-            return Box::pin(sign_as(keys, head, scope)).await.map(|()| None);
+            self.sign_with(head, &keys.access_key_id, &keys.secret_access_key, None)?;
+            return Ok(None);
         }
         let Some(cache) = self.cache() else { return Ok(None) };
         let credential = cache.get().await?;
-        sign(&credential, head, scope).await?;
+        let Credential { access_key_id, secret_access_key, session_token, .. } = &*credential;
+        self.sign_with(head, access_key_id, secret_access_key, session_token.clone())?;
         Ok(Some(credential))
     }
 
@@ -73,59 +81,65 @@ impl Authenticator for AwsAuthenticator<'_> {
     }
 }
 
+impl AwsAuthenticator<'_> {
+    /// Fails with `Invalid` if a header is not UTF-8, or the credentials do not fit in a header.
+    fn sign_with(
+        &self,
+        head: &mut Parts,
+        key_id: &str,
+        secret: &str,
+        token: Option<String>,
+    ) -> Result<()> {
+        let identity =
+            aws_credential_types::Credentials::new(key_id, secret, token, None, "larder").into();
+        let mut settings = SigningSettings::default();
+        // The path is already encoded, and `a/../b` is a key of its own.
+        settings.percent_encoding_mode = PercentEncodingMode::Single;
+        settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
+        settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
+        #[expect(clippy::disallowed_methods, reason = "the store compares it with the real time")]
+        let now = SystemTime::now();
+        let parameters = SigningParams::builder()
+            .identity(&identity)
+            .name(self.service)
+            .region(self.region)
+            .time(now)
+            .settings(settings)
+            .build();
+        let parameters = parameters.map_err(signing_failed)?.into();
+        let signed = http_request::sign(signable(head)?, &parameters).map_err(signing_failed)?;
+        // `apply_to_request_http1x` would panic on a control character in a key id.
+        let (headers, _) = signed.into_parts().0.into_parts();
+        for header in headers {
+            let mut value = HeaderValue::from_str(header.value()).map_err(signing_failed)?;
+            value.set_sensitive(header.sensitive() || header.name() == AUTHORIZATION);
+            head.headers.insert(header.name(), value);
+        }
+        Ok(())
+    }
+}
+
+fn signable(head: &Parts) -> Result<SignableRequest<'_>> {
+    let mut headers = Vec::with_capacity(head.headers.len());
+    let mut body = SignableBody::UnsignedPayload;
+    for (name, value) in &head.headers {
+        let value = str::from_utf8(value.as_bytes())
+            .map_err(|_| Error::invalid(format!("the value of the header {name} is not UTF-8")))?;
+        if name == CONTENT_SHA256 {
+            body = SignableBody::Precomputed(value.to_owned());
+        }
+        headers.push((name.as_str(), value));
+    }
+    SignableRequest::new(head.method.as_str(), head.uri.to_string(), headers.into_iter(), body)
+        .map_err(signing_failed)
+}
+
+fn signing_failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::invalid("failed to sign the request").with_source(error)
+}
+
 impl Secret for Credential {
     fn identity(&self) -> impl PartialEq {
         (&self.access_key_id, &self.secret_access_key, &self.session_token)
     }
-}
-
-/// Signs a request with an S3 client's credentials.
-async fn sign_as(keys: &Credentials, parts: &mut Parts, scope: (&str, &str)) -> Result<()> {
-    let credential = Credential {
-        access_key_id: keys.access_key_id.to_string(),
-        secret_access_key: keys.secret_access_key.to_string(),
-        ..Credential::default()
-    };
-    sign(&credential, parts, scope).await
-}
-
-async fn sign(
-    credential: &Credential,
-    parts: &mut Parts,
-    (service, region): (&str, &str),
-) -> Result<()> {
-    static CONTEXT: LazyLock<Context> =
-        LazyLock::new(|| Context::new().with_crypto(RustCryptoProvider));
-    // reqsign refuses a credential in its last seconds, but the store accepts it.
-    let is_ending = !credential.is_valid_at(Timestamp::now() + RENEW_BEFORE);
-    let lasting = is_ending.then(|| Credential { expires_in: None, ..credential.clone() });
-    let credential = lasting.as_ref().unwrap_or(credential);
-    let spaced = collapse_spaces(&mut parts.headers);
-    let wide = unicode::take_non_ascii(&mut parts.headers);
-    let signed = RequestSigner::new(service, region)
-        .sign_request(&CONTEXT, parts, Some(credential), None)
-        .await;
-    unicode::restore_and_sign(parts, wide, &credential.secret_access_key);
-    parts.headers.extend(spaced);
-    signed.map_err(|error| {
-        let what = "failed to sign the request";
-        Error::invalid(what).with_source(error.to_string())
-    })
-}
-
-/// Collapses runs of spaces in header values, which SigV4 requires and reqsign does not do. Returns
-/// the original values, which are restored before sending.
-fn collapse_spaces(headers: &mut HeaderMap) -> HeaderMap {
-    let mut originals = HeaderMap::new();
-    for (name, value) in headers.iter_mut() {
-        if !value.as_bytes().windows(2).any(|pair| pair == b"  ") {
-            continue;
-        }
-        let mut bytes = value.as_bytes().to_vec();
-        bytes.dedup_by(|a, b| *a == b' ' && *b == b' ');
-        if let Ok(collapsed) = HeaderValue::from_bytes(&bytes) {
-            originals.insert(name, std::mem::replace(value, collapsed));
-        }
-    }
-    originals
 }
