@@ -15,7 +15,6 @@ use crate::{
     sampler::Sampler,
 };
 
-const GRPC_METHOD: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// The highest value of a numeric variable. It bounds the queue's memory.
 const NUMBER_MAX: u32 = 1_000_000;
 
@@ -108,7 +107,7 @@ impl Variables<'_> {
         }
     }
 
-    /// Returns the URL that exports are posted to.
+    /// Returns the URL that exports are posted to, or for gRPC the server's.
     fn url(&mut self, protocol: Protocol) -> Option<Uri> {
         let name = self.otlp("ENDPOINT");
         let port = if protocol == Protocol::Grpc { 4317 } else { 4318 };
@@ -126,7 +125,7 @@ impl Variables<'_> {
             (authority.as_str() == format!("{host}{port}")).then_some(())?;
             let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
             let path = match protocol {
-                Protocol::Grpc => GRPC_METHOD.to_owned(),
+                Protocol::Grpc => String::new(),
                 Protocol::Http if name.contains("TRACES") => format!("{}{query}", url.path()),
                 Protocol::Http => format!("{}/v1/traces{query}", url.path().trim_end_matches('/')),
             };
@@ -269,15 +268,14 @@ mod tests {
 
     #[test]
     fn endpoints_follow_the_specification() {
-        let grpc = |origin| format!("{origin}{GRPC_METHOD}");
         for (variables, url) in [
             ("E_ENDPOINT=http://c:1", "http://c:1/v1/traces"),
             ("E_ENDPOINT=https://[::1]/otlp/ E_TRACES_ENDPOINT=", "https://[::1]/otlp/v1/traces"),
             ("E_ENDPOINT=http://c E_TRACES_ENDPOINT=http://d:2", "http://d:2/"),
             ("TRACES_EXPORTER=OTLP", "http://localhost:4318/v1/traces"),
-            ("TRACES_EXPORTER=otlp E_PROTOCOL=grpc", &grpc("http://localhost:4317")),
-            ("E_ENDPOINT=c:1 E_TRACES_PROTOCOL=grpc", &grpc("https://c:1")),
-            ("E_ENDPOINT=c:1 E_PROTOCOL=grpc E_INSECURE=true", &grpc("http://c:1")),
+            ("TRACES_EXPORTER=otlp E_PROTOCOL=grpc", "http://localhost:4317/"),
+            ("E_ENDPOINT=c:1 E_TRACES_PROTOCOL=grpc", "https://c:1/"),
+            ("E_ENDPOINT=c:1 E_PROTOCOL=grpc E_INSECURE=true", "http://c:1/"),
         ] {
             let (settings, warnings) = read(variables);
             assert_eq!(settings.unwrap().collector.url.to_string(), url);

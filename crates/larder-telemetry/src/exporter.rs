@@ -9,12 +9,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
-use bytes::Bytes;
 use larder_core::{
-    Clock, Error, Random, Result, RetryPolicy,
+    Clock, Error, Random, Result,
     background::spawn_service,
     request::{
         Outcome, RequestInfo, RequestReport, RequestTrace, RequestTracker, TraceContext, Tracer,
@@ -26,15 +25,11 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use crate::{
     collector::Collector,
     environment::TraceSettings,
-    otlp::{self, FinishedRequest},
     sampler::Sampler,
+    spans::{self, FinishedRequest},
 };
 
 const LOG: &str = "larder::telemetry::exporter";
-const RETRIES: RetryPolicy =
-    RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(4))
-        .with_retries_max(3)
-        .with_retry_after_max(Duration::from_secs(60));
 /// How long a shutdown waits for the last export.
 const FLUSH_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The minimum time between two warnings of one kind.
@@ -50,7 +45,7 @@ pub(crate) struct ExportTask {
 struct ExportState {
     random: Random,
     stopping: CancellationToken,
-    /// Whether the last attempt failed.
+    /// Whether the last export failed.
     is_failing: AtomicBool,
     /// The requests whose traces were lost since the last warning about that.
     dropped: AtomicU64,
@@ -80,7 +75,7 @@ impl ExportTask {
         clock: &Clock,
     ) -> Result<Self> {
         let TraceSettings { collector, sampler, resource, delay, queue_max, batch_max } = settings;
-        let collector = Collector::new(collector)?;
+        let collector = Collector::new(collector, resource)?;
         let state = Arc::<ExportState>::default();
         tracing::info!(target: LOG, collector = collector.address(), "exporting traces");
         let (queue, mut queued) = mpsc::channel(queue_max);
@@ -94,8 +89,7 @@ impl ExportTask {
         };
         let task = spawn_service(async move {
             while let Some(batch) = exporter.next_batch(&mut queued, batch_max, delay).await {
-                let message = otlp::encode(&resource, &batch, &exporter.state.random);
-                Box::pin(exporter.export(message.into(), batch.len())).await;
+                Box::pin(exporter.export(&batch)).await;
             }
         });
         Ok(Self { task: AbortOnDropHandle::new(task), state })
@@ -117,8 +111,7 @@ impl Tracer for QueueTracer {
 
     #[expect(clippy::disallowed_methods, reason = "spans need a finer time than `Clock` has")]
     fn record(&self, report: RequestReport, outcome: Outcome) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let started = now.saturating_sub(report.elapsed);
+        let started = SystemTime::now() - report.elapsed;
         if self.queue.try_send(FinishedRequest { report, outcome, started }).is_err() {
             self.state.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -149,18 +142,12 @@ impl Exporter {
         Some(batch).filter(|batch| !batch.is_empty())
     }
 
-    async fn export(&mut self, message: Bytes, requests: usize) {
-        let mut backoff = RETRIES.backoff();
-        loop {
-            let Err(error) = self.collector.export(message.clone()).await else {
-                self.state.is_failing.store(false, Ordering::Relaxed);
-                break;
-            };
-            self.note_failure(&error);
-            if !backoff.wait(&error, &self.clock).await {
-                self.state.dropped.fetch_add(requests as u64, Ordering::Relaxed);
-                break;
-            }
+    async fn export(&mut self, batch: &[FinishedRequest]) {
+        let sent = self.collector.export(spans::convert(batch, &self.state.random)).await;
+        self.state.is_failing.store(sent.is_err(), Ordering::Relaxed);
+        if let Err(error) = sent {
+            self.state.dropped.fetch_add(batch.len() as u64, Ordering::Relaxed);
+            self.warn_of_failure(&error);
         }
         let has_lost = self.state.dropped.load(Ordering::Relaxed) > 0;
         if has_lost && is_due(&mut self.loss_warned_at, self.clock.elapsed()) {
@@ -171,12 +158,13 @@ impl Exporter {
         }
     }
 
-    fn note_failure(&mut self, error: &Error) {
-        self.state.is_failing.store(true, Ordering::Relaxed);
+    fn warn_of_failure(&mut self, error: &Error) {
         if is_due(&mut self.failure_warned_at, self.clock.elapsed()) {
             tracing::warn!(
                 target: LOG, collector = self.collector.address(), %error,
-                "failed to export traces"
+                "failed to export traces; check the collector and its certificate, and that \
+                 OTEL_EXPORTER_OTLP_PROTOCOL matches the port (usually 4317 for grpc, 4318 for \
+                 http/protobuf)"
             );
         }
     }

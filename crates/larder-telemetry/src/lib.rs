@@ -2,19 +2,17 @@
 //! The consumers of request timing ([`larder_core::request`]) that do I/O: the slow-request log and
 //! the export of OpenTelemetry traces.
 //!
-//! Traces are exported without the `opentelemetry` crates. Their exporters bring `reqwest` or
-//! `tonic`, a second HTTP stack that the build time has no room for, and their span API would
-//! duplicate what request timing already records. What remains is a few protobuf messages (`otlp`)
-//! and one POST request (`collector`), made with libraries that are built anyway.
-//! `environment` reads the settings, `sampler` picks the requests, and `exporter` batches them.
+//! `environment` reads the settings of traces, `sampler` picks the requests, `exporter` batches
+//! them, `spans` converts them, and `collector` sends them with `opentelemetry-otlp`. The SDK's
+//! tracer is not used: request timing already records all that a span holds, so spans are built in
+//! the background. The SDK also ignores an unusable variable, of which Larder warns.
 
 mod collector;
 mod environment;
 mod exporter;
-mod otlp;
-mod response;
 mod sampler;
 mod slow_log;
+mod spans;
 #[cfg(test)]
 mod tests;
 

@@ -21,7 +21,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use larder_core::{
-    Clock, ErrorKind, UnixMillis,
+    Clock, UnixMillis,
     request::{
         Ending, FrontEnd, RequestClass, RequestInfo, RequestTimer, RequestTracker, TraceContext,
         Wait, WaitGuard, note_path, wait,
@@ -31,10 +31,12 @@ use serde_json::Value;
 use tokio::{net::TcpListener, sync::mpsc, task::yield_now, time::timeout};
 use tracing::subscriber::DefaultGuard;
 
-use crate::{collector::Collector, environment::TraceSettings, exporter::ExportTask, slow_log};
+use crate::{environment::TraceSettings, exporter::ExportTask, slow_log};
 
 /// Bounds a wait that ends at once unless the test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The length of what precedes a gRPC message: a compression flag and its length.
+const GRPC_PREFIX: usize = 5;
 const PARENT: TraceContext = TraceContext {
     trace_id: u128::from_be_bytes(*b"id of the trace!"),
     span_id: u64::from_be_bytes(*b"a parent"),
@@ -130,31 +132,23 @@ struct MockCollector {
 impl MockCollector {
     /// `status` is an HTTP status, or a gRPC status if it is below 100.
     async fn start(protocol: &'static str, status: u16) -> Self {
-        Self::with_body(protocol, status, Bytes::new()).await
-    }
-
-    /// Every response asks for a pause of 30 seconds before a retry.
-    async fn with_body(protocol: &'static str, status: u16, reply: Bytes) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (sender, exports) = mpsc::unbounded_channel();
         let service = service_fn(move |request: Request<Incoming>| {
             let sender = sender.clone();
-            let reply = reply.clone();
             async move {
                 let (head, body) = request.into_parts();
                 let _ = sender.send((head, body.collect().await.unwrap().to_bytes()));
-                let trailer = || (larder_grpc::STATUS.try_into().unwrap(), status.into());
-                let details = "GjAKKHR5cGUuZ29vZ2xlYXBpcy5jb20vZ29vZ2xlLnJwYy5SZXRyeUluZm8SBAoCCB4";
-                let details =
-                    ("grpc-status-details-bin".parse().unwrap(), details.parse().unwrap());
-                let trailers =
-                    (status < 100).then(|| Ok(HeaderMap::from_iter([trailer(), details])));
-                let body = Full::new(reply).with_trailers(std::future::ready(trailers));
+                let trailer = ("grpc-status".try_into().unwrap(), status.into());
+                let trailers = (status < 100).then(|| Ok(HeaderMap::from_iter([trailer])));
+                let reply = if status < 100 { vec![0; GRPC_PREFIX] } else { Vec::new() };
+                let body =
+                    Full::new(Bytes::from(reply)).with_trailers(std::future::ready(trailers));
                 // Without a known length, hyper does not end the stream before the trailers.
                 let body = StreamBody::new(BodyStream::new(body));
                 let response = Response::builder().status(if status < 100 { 200 } else { status });
-                Ok::<_, Infallible>(response.header("retry-after", "30").body(body).unwrap())
+                Ok::<_, Infallible>(response.body(body).unwrap())
             }
         });
         tokio::spawn(async move {
@@ -174,7 +168,7 @@ impl MockCollector {
         let variable = |name: &str| match name {
             "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(endpoint.clone()),
             "OTEL_EXPORTER_OTLP_PROTOCOL" => Some(protocol.to_owned()),
-            "OTEL_EXPORTER_OTLP_HEADERS" => Some("x-token=secret".to_owned()),
+            "OTEL_EXPORTER_OTLP_HEADERS" => Some("x-token=se%2541cret".to_owned()),
             "OTEL_EXPORTER_OTLP_TIMEOUT" => Some(PATIENCE.as_millis().to_string()),
             "OTEL_BSP_MAX_EXPORT_BATCH_SIZE" => Some("2".to_owned()),
             "OTEL_BSP_MAX_QUEUE_SIZE" => Some("3".to_owned()),
@@ -184,7 +178,7 @@ impl MockCollector {
     }
 }
 
-/// Returns the fields with the number `tag` in a protobuf message, without `otlp`'s definitions.
+/// Returns the fields with the number `tag` in a protobuf message.
 fn fields(mut message: &[u8], tag: u64) -> Vec<&[u8]> {
     let varint = |rest: &mut &[u8]| prost::encoding::decode_varint(rest).unwrap();
     let mut found = Vec::new();
@@ -193,6 +187,7 @@ fn fields(mut message: &[u8], tag: u64) -> Vec<&[u8]> {
         let length = match key & 7 {
             0 => message.iter().position(|byte| *byte < 0x80).unwrap() + 1,
             1 => 8,
+            5 => 4,
             _ => varint(&mut message) as usize,
         };
         let value = message.split_off(..length).unwrap();
@@ -230,10 +225,10 @@ async fn a_full_batch_is_exported_over_http_and_grpc() {
         assert_eq!((head.method.as_str(), head.uri.path()), ("POST", path));
         assert_eq!(
             ["content-type", "x-token"].map(|it| &head.headers[it]),
-            [content_type, "secret"]
+            [content_type, "se%41cret"]
         );
         if protocol == "grpc" {
-            body = larder_grpc::decode(Full::new(body), 1 << 20).await.unwrap();
+            body = body.slice(GRPC_PREFIX..);
         }
         assert!(nested(&body, &[1, 1, 1, 2, 1]).contains(&&b"node-1"[..]));
         assert_eq!(paths(&body), ["/lake/a", "/lake/b"]);
@@ -260,7 +255,7 @@ async fn a_full_queue_drops_traces_and_a_partial_batch_leaves_after_the_delay() 
     ["a", "b", "c", "dropped"].into_iter().for_each(|key| finish(start_read(&tracker, key)));
     for expected in [&["/lake/a", "/lake/b"][..], &["/lake/c"]] {
         let (_, body) = until(&clock, || exports.try_recv().ok()).await;
-        assert_eq!(paths(&body[5..]), expected);
+        assert_eq!(paths(&body[GRPC_PREFIX..]), expected);
     }
 }
 
@@ -277,47 +272,5 @@ async fn a_batch_is_retried_three_times_and_only_after_a_transient_failure() {
             let (_, body) = until(&clock, || exports.try_recv().ok()).await;
             assert_eq!(paths(&body)[0], if attempt < attempts { "/lake/a" } else { "/lake/c" });
         }
-    }
-}
-
-#[tokio::test]
-async fn statuses_are_transient_as_otlp_defines() {
-    let transient = Some(ErrorKind::Unavailable);
-    let permanent = Some(ErrorKind::Invalid);
-    for (protocol, status, expected) in [
-        ("http/protobuf", 202, None),
-        ("http/protobuf", 429, transient),
-        ("http/protobuf", 504, transient),
-        ("http/protobuf", 500, permanent),
-        ("grpc", 0, None),
-        ("grpc", 14, transient),
-        ("grpc", 3, permanent),
-        ("grpc", 404, permanent),
-        // An answer without a gRPC status.
-        ("grpc", 200, transient),
-    ] {
-        let settings = MockCollector::start(protocol, status).await.settings;
-        let sent = Box::pin(Collector::new(settings.collector).unwrap().export(Bytes::new())).await;
-        assert_eq!(sent.err().map(|error| error.kind()), expected, "{protocol} {status}");
-    }
-}
-
-#[tokio::test]
-async fn a_requested_pause_and_rejected_spans_are_reported() {
-    let export = async |protocol, status, reply| {
-        let settings = MockCollector::with_body(protocol, status, reply).await.settings;
-        let collector = Collector::new(settings.collector).unwrap();
-        Box::pin(collector.export(Bytes::new())).await.unwrap_err()
-    };
-    let partial = Bytes::from_static(b"\x0a\x07\x08\x02\x12\x03old");
-    for (protocol, busy, ok, reply) in [
-        ("http/protobuf", 429, 200, partial.clone()),
-        ("grpc", 14, 0, larder_grpc::encode(&partial)),
-    ] {
-        let pause = export(protocol, busy, Bytes::new()).await.retry_after();
-        assert_eq!(pause, Some(Duration::from_secs(30)), "{protocol}");
-        let rejected = export(protocol, ok, reply).await;
-        assert_eq!(rejected.message(), "the collector rejected 2 spans: old");
-        assert!(!rejected.is_transient());
     }
 }

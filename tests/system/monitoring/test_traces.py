@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
 """Traces, received by OpenTelemetry's own protobuf and gRPC code, for clients traced by its SDK."""
 
 import http.server
 import os
 import socket
+import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import grpc
 import pytest
@@ -14,12 +17,13 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2 as messages
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2_grpc as service
 from opentelemetry.sdk.trace import TracerProvider
 from support.harness import call, until
+from support.tls import tls  # noqa: F401
 
 
 class Collector:
-    """Receives OTLP over both protocols."""
+    """Receives OTLP over both protocols, with TLS if given a folder with `server.pem` and `server.key`."""
 
-    def __init__(self):
+    def __init__(self, folder=None):
         self.exports, collector = [], self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -31,11 +35,25 @@ class Collector:
                 self.end_headers()
 
         self.http = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        threading.Thread(target=self.http.serve_forever, args=[0.05], daemon=True).start()
         self.grpc = grpc.server(ThreadPoolExecutor(2))
         service.add_TraceServiceServicer_to_server(self, self.grpc)
-        self.ports = {"http/protobuf": self.http.server_port, "grpc": self.grpc.add_insecure_port("127.0.0.1:0")}
+        if folder:
+            certificate, key = folder / "server.pem", folder / "server.key"
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(certificate, key)
+            self.http.socket = context.wrap_socket(self.http.socket, server_side=True)
+            credentials = grpc.ssl_server_credentials([(key.read_bytes(), certificate.read_bytes())])
+            port = self.grpc.add_secure_port("127.0.0.1:0", credentials)
+        else:
+            port = self.grpc.add_insecure_port("127.0.0.1:0")
+        self.scheme = "https" if folder else "http"
+        self.ports = {"http/protobuf": self.http.server_port, "grpc": port}
+        threading.Thread(target=self.http.serve_forever, args=[0.05], daemon=True).start()
         self.grpc.start()
+
+    def close(self):
+        self.http.shutdown()
+        self.grpc.stop(0)
 
     def Export(self, request, context):
         self.exports.append((request, dict(context.invocation_metadata())))
@@ -43,7 +61,7 @@ class Collector:
 
     def environment(self, protocol="http/protobuf", **more):
         return {
-            "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://127.0.0.1:{self.ports[protocol]}",
+            "OTEL_EXPORTER_OTLP_ENDPOINT": f"{self.scheme}://127.0.0.1:{self.ports[protocol]}",
             "OTEL_EXPORTER_OTLP_PROTOCOL": protocol, "OTEL_BSP_SCHEDULE_DELAY": "20", **more,
         }
 
@@ -55,10 +73,8 @@ class Collector:
 
 @pytest.fixture
 def collector():
-    running = Collector()
-    yield running
-    running.http.shutdown()
-    running.grpc.stop(0)
+    with closing(Collector()) as running:
+        yield running
 
 
 def attributes(holder):
@@ -100,6 +116,22 @@ def test_requests_join_the_trace_of_their_client(protocol, collector, make_larde
     export, headers = collector.exports[0]
     assert headers["authorization"] == "Bearer s3cret=" and "s3cret" not in larder.log.read_text()
     assert {"service.name": "cache", "zone": "a,b"}.items() <= attributes(export.resource_spans[0].resource).items()
+
+
+@pytest.mark.parametrize("protocol", ["http/protobuf", "grpc"])
+@pytest.mark.parametrize("authority", ["good", "other"])
+def test_only_a_trusted_collector_gets_traces(protocol, authority, tls, make_larder, bucket):
+    folder, _ = tls
+    with closing(Collector(folder)) as collector:
+        environment = collector.environment(protocol, OTEL_EXPORTER_OTLP_CERTIFICATE=f"{folder}/{authority}.pem")
+        larder = make_larder({"lake": f"s3://{bucket}"}, environment=environment)
+        larder.start()
+        larder.s3.list_objects_v2(Bucket="lake")
+        if authority == "good":
+            until(collector.spans)
+        else:
+            larder.wait_for_log("failed to export traces")
+            assert not collector.exports
 
 
 def test_trace_continues_on_the_peer(collector, make_cluster, origin, bucket):
