@@ -84,7 +84,6 @@ const ALLOWED: [(&str, &[&str]); 39] = [
         ],
     ),
     ("larder-telemetry", &["larder-core", "larder-ufs"]),
-    ("larder-grpc", &[]),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -138,8 +137,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
 
 /// Crates that hold one mechanism and depend on no workspace crate. Any crate that has workspace
 /// dependencies may use them, which keeps them out of `larder-core` and of each other.
-const MECHANISMS: &[&str] =
-    &["larder-async-trait", "larder-atomic-file", "larder-grpc", "larder-xml"];
+const MECHANISMS: &[&str] = &["larder-async-trait", "larder-atomic-file", "larder-xml"];
 
 /// Every other library of the workspace.
 const LIBRARIES: &[&str] = &[

@@ -14,11 +14,13 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use larder_core::TaskKind;
-use larder_grpc::{CONTENT_TYPE, FrameError, STATUS};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::net::UnixStream;
 
-use super::service::NodeService;
+use super::{
+    framing::{self, CONTENT_TYPE, FrameError, STATUS},
+    service::NodeService,
+};
 use crate::status::{Code, Status};
 
 /// Maximum size of a request. Kubernetes limits its objects to about this much.
@@ -46,7 +48,7 @@ pub(super) async fn serve(stream: UnixStream, service: Arc<NodeService>) {
 
 async fn call(request: Request<Incoming>, service: Arc<NodeService>) -> Result<Vec<u8>, Status> {
     let (head, body) = request.into_parts();
-    let message = larder_grpc::decode(body, REQUEST_BYTES_MAX).await;
+    let message = framing::decode(body, REQUEST_BYTES_MAX).await;
     let message = message.map_err(|error| match error {
         FrameError::Unreadable(why) => {
             Code::InvalidArgument.because(format!("unreadable request: {why}"))
@@ -66,7 +68,7 @@ fn respond(
     let mut trailers = HeaderMap::new();
     match result {
         Ok(message) => {
-            frames.push(Frame::data(larder_grpc::encode(&message)));
+            frames.push(Frame::data(framing::encode(&message)));
             trailers.insert(STATUS, HeaderValue::from(0));
         }
         Err(Status { code, message }) => {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The node plugin, which the kubelet calls.
 //!
-//! `endpoints` listens, `grpc` and `messages` are the protocol, `service` answers the calls,
-//! `volume` and `attributes` parse a volume, `publish` publishes it, and `bind` mounts it.
+//! `endpoints` listens, `grpc`, `framing` and `messages` are the protocol, `service` answers the
+//! calls, `volume` and `attributes` parse a volume, `publish` publishes it, and `bind` mounts it.
 //! `controller` answers the calls about the volumes of claims, which the `external-provisioner`
 //! makes on one of the nodes. Both ask the node's server through `server_link`.
 
@@ -10,6 +10,7 @@ mod attributes;
 mod bind;
 mod controller;
 mod endpoints;
+mod framing;
 mod grpc;
 mod messages;
 mod publish;

@@ -25,6 +25,7 @@ use tokio::{
 
 use super::{
     endpoints::PluginSocket,
+    framing,
     messages::{
         AccessMode, MountVolume, NodePublishVolumeRequest, NodeUnpublishVolumeRequest,
         VolumeCapability,
@@ -173,7 +174,7 @@ impl Node {
     }
 
     async fn call(&self, method: &str, message: &impl Message) -> Reply {
-        self.post(method, larder_grpc::encode(&message.encode_to_vec())).await
+        self.post(method, framing::encode(&message.encode_to_vec())).await
     }
 
     async fn post(&self, method: &str, body: Bytes) -> Reply {
@@ -218,21 +219,21 @@ async fn replies_have_the_field_numbers_of_the_specifications() {
         ("/csi.v1.Node/NodeGetCapabilities", "\x0a\x04\x0a\x02\x08\x02"),
     ] {
         let Reply { code, body, .. } = node.call(method, &()).await;
-        assert_eq!((code, body), (0, larder_grpc::encode(expected.as_bytes())), "{method}");
+        assert_eq!((code, body), (0, framing::encode(expected.as_bytes())), "{method}");
     }
 }
 
 #[tokio::test]
 async fn bad_requests_get_their_status_codes() {
     let node = Node::start();
-    let frame = |request: NodePublishVolumeRequest| larder_grpc::encode(&request.encode_to_vec());
+    let frame = |request: NodePublishVolumeRequest| framing::encode(&request.encode_to_vec());
     for (method, body, code, text) in [
-        ("/csi.v1.Node/NodeStageVolume", larder_grpc::encode(b""), 12, "does not serve"),
+        ("/csi.v1.Node/NodeStageVolume", framing::encode(b""), 12, "does not serve"),
         (PUBLISH, Bytes::from_static(b"\x01\0\0\0\0"), 12, "compression"),
         (PUBLISH, Bytes::from_static(b"\0\0\0\0\x02a"), 3, "not one gRPC message"),
-        (PUBLISH, larder_grpc::encode(&vec![0; (2 << 20) - 4]), 3, "unreadable request"),
-        (PUBLISH, larder_grpc::encode(b"\xff"), 3, "malformed request"),
-        (UNPUBLISH, larder_grpc::encode(b""), 3, "volume id"),
+        (PUBLISH, framing::encode(&vec![0; (2 << 20) - 4]), 3, "unreadable request"),
+        (PUBLISH, framing::encode(b"\xff"), 3, "malformed request"),
+        (UNPUBLISH, framing::encode(b""), 3, "volume id"),
         (PUBLISH, frame(request(&[("ü%41", "")])), 3, "\"ü%41\""),
         (PUBLISH, frame(request(&[(&"a".repeat(100_000), "")])), 3, "unknown volume attribute"),
         (PUBLISH, frame(request(&[(TOKENS, "{}")])), 7, "tokenRequests"),

@@ -1,21 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The framing of unary gRPC calls, for the CSI plugin and the trace exporter: a body is one
-//! message, after a compression flag and its length. Source: gRPC's `doc/PROTOCOL-HTTP2.md`.
+//! The framing of unary gRPC calls: a body is one message, after a compression flag and its length.
+//! Source: gRPC's `doc/PROTOCOL-HTTP2.md`.
 
 use std::error::Error;
 
 use bytes::{Buf, Bytes};
-use http_body::Body;
 use http_body_util::{BodyExt, Limited};
+use hyper::body::Body;
 
 /// The content type of requests and responses.
-pub const CONTENT_TYPE: &str = "application/grpc";
+pub(super) const CONTENT_TYPE: &str = "application/grpc";
 /// The trailer that holds a call's status code.
-pub const STATUS: &str = "grpc-status";
+pub(super) const STATUS: &str = "grpc-status";
 
 /// Why a body yields no message.
 #[derive(Debug)]
-pub enum FrameError {
+pub(super) enum FrameError {
     /// The body exceeds the limit, or its stream failed.
     Unreadable(Box<dyn Error + Send + Sync>),
     /// The message is compressed.
@@ -25,13 +25,13 @@ pub enum FrameError {
 }
 
 /// Returns the body that carries `message`. Receivers reject one of 4 GiB or more.
-pub fn encode(message: &[u8]) -> Bytes {
+pub(super) fn encode(message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
     [&[0][..], &length, message].concat().into()
 }
 
 /// Returns the message in a body of at most `bytes_max` bytes.
-pub async fn decode(
+pub(super) async fn decode(
     body: impl Body<Error: Error + Send + Sync + 'static>,
     bytes_max: usize,
 ) -> Result<Bytes, FrameError> {
@@ -49,8 +49,8 @@ mod tests {
     use std::{io, iter};
 
     use futures::{FutureExt, stream};
-    use http_body::Frame;
     use http_body_util::StreamBody;
+    use hyper::body::Frame;
 
     use super::*;
 
