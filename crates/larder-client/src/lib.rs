@@ -78,7 +78,7 @@ pub use larder_protocol::{
     member::Presence,
     mounts::MountRecord,
     wire::{
-        advice, dataset, lock_report, message, move_lock, peer::PIECE_SIZE,
+        advice, dataset, lock_report, message, move_lock, peer::PIECE_SIZE, rename,
         service::ChangeListener, table, waiting, write, zone,
     },
 };

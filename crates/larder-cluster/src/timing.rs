@@ -76,6 +76,9 @@ fn classify(operation: &PeerOperation) -> (RequestClass, &'static str) {
         PeerOperation::LockMove(_)
         | PeerOperation::UnlockMove(_)
         | PeerOperation::ListMoves { .. } => (RequestClass::Other, "lock_move"),
+        PeerOperation::FollowRename(_) | PeerOperation::EndRename { .. } => {
+            (RequestClass::Other, "follow_rename")
+        }
         PeerOperation::Free(_) => (RequestClass::Other, "free"),
         PeerOperation::CachedBytes { .. } => (RequestClass::Other, "cached_bytes"),
     }

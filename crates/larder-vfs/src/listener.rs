@@ -4,10 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use larder_client::{
-    ChangeListener,
-    move_lock::{MoveGuard, Rename},
-};
+use larder_client::{ChangeListener, move_lock::MoveGuard, rename::Rename};
 use larder_core::{FileStatus, Path};
 
 use crate::{inodes::Inode, vfs::Vfs};

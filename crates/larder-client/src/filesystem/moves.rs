@@ -18,7 +18,8 @@ use larder_core::{
 };
 use larder_protocol::wire::{
     message::{ListRequest, ListStart},
-    move_lock::{MoveGuard, Rename},
+    move_lock::MoveGuard,
+    rename::Rename,
     write::{CopyRequest, Receipt, Removal},
 };
 

@@ -17,8 +17,9 @@ use larder_protocol::wire::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, LoadReply,
         LoadRequest, OmittedReport, StatRequest, WorkerReport,
     },
-    move_lock::{MoveGuard, Rename},
+    move_lock::MoveGuard,
     prefetch::{PrefetchRequest, Prefetched},
+    rename::Rename,
     service::{
         AdminService, ChangeListener, FreshnessService, LoadService, MetadataService,
         ReadPermissions, ReadService, Services, StoreService, WriteService,

@@ -25,6 +25,7 @@ pub mod move_lock;
 pub mod peer;
 mod piece_read;
 pub mod prefetch;
+pub mod rename;
 pub mod service;
 mod stat;
 pub mod table;

@@ -20,6 +20,7 @@ use super::{
     interest::{Declaration, InterestReply, InterestRequest},
     message::{FreeReply, FreeRequest, ListPage, ListRequest, LoadReply},
     move_lock::{LockReply, MoveLock},
+    rename::RenameMessage,
     zone::{CachingNode, Zone},
 };
 use crate::{member::WorkerId, ring::Slot};
@@ -157,15 +158,21 @@ pub enum PeerOperation {
     Declare(Declaration),
     /// Register interests, and return the nodes that hold some.
     Interest(InterestRequest),
-    /// Take or renew the lock of a move. Earlier releases reject this.
+    /// Take or renew the lock of a move.
     LockMove(MoveLock),
-    /// Release the lock of a move. Earlier releases reject this.
+    /// Release the lock of a move.
     UnlockMove(MoveLock),
-    /// Return the barriers of the peer's own moves, because `node` has just started. Earlier
-    /// releases reject this.
+    /// Return the barriers of the peer's own moves, because `node` has just started.
     ListMoves {
         /// The requester.
         node: WorkerId,
+    },
+    /// Have the mounts apply a step of a rename, or renew the lease of that step.
+    FollowRename(RenameMessage),
+    /// End a step of a rename, so that the calls continue that it holds back.
+    EndRename {
+        /// The [`RenameMessage::id`] of the step.
+        id: u64,
     },
     /// Return how many bytes of a file version are cached.
     #[serde(rename = "held")]
@@ -219,6 +226,11 @@ pub enum PeerResponse {
     Lock(LockReply),
     /// The barriers of the peer's moves.
     Moves(Vec<MoveLock>),
+    /// The state of a rename's step.
+    Following {
+        /// Whether all mounts have applied it. If not, the requester sends it again.
+        is_applied: bool,
+    },
     /// A cached listing has returned a different version from the one that is about to be read.
     Conflict,
     /// An acknowledgement without data.

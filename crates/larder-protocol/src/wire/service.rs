@@ -24,8 +24,9 @@ use super::{
         ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
         WorkerReport,
     },
-    move_lock::{MoveGuard, Rename},
+    move_lock::MoveGuard,
     prefetch::{PrefetchRequest, Prefetched},
+    rename::Rename,
     table::CachePolicy,
     write::{
         AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,

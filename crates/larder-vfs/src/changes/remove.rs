@@ -8,7 +8,8 @@ use larder_client::{
     Caller, UploadScope,
     directory::is_valid_name,
     message::StatRequest,
-    move_lock::{MoveGuard, Rename},
+    move_lock::MoveGuard,
+    rename::Rename,
     rights::{AccessRequest, Scope, action::DELETE},
 };
 use larder_core::{Error, ErrorKind, Path, Result, Validator, link::EntryOperation};

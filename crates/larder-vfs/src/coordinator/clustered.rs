@@ -8,10 +8,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
-use larder_client::{
-    Change,
-    move_lock::{MoveGuard, Rename},
-};
+use larder_client::{Change, move_lock::MoveGuard, rename::Rename};
 use larder_core::{ErrorKind, Path, Result, StoreKind};
 use larder_locks::{DraftExchange, QueueExchange, StoreName};
 

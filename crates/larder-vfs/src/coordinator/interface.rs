@@ -4,10 +4,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
-use larder_client::{
-    Change,
-    move_lock::{MoveGuard, Rename},
-};
+use larder_client::{Change, move_lock::MoveGuard, rename::Rename};
 use larder_core::{Error, Path, Result};
 use larder_locks::{DraftExchange, QueueExchange, StoreName};
 

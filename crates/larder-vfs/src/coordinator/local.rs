@@ -5,10 +5,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
-use larder_client::{
-    Change, Filesystem,
-    move_lock::{MoveGuard, Rename},
-};
+use larder_client::{Change, Filesystem, move_lock::MoveGuard, rename::Rename};
 use larder_core::{Path, Result};
 use larder_locks::{DraftExchange, QueueExchange, StoreName};
 

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use larder_client::{
     Caller, Grant,
     message::{ListRequest, ListStart},
-    move_lock::{MoveGuard, Rename},
+    move_lock::MoveGuard,
+    rename::{Rename, RenameStage},
     write::Precondition,
 };
 use larder_core::{ErrorKind, Path, Result, link::EntryOperation};
@@ -37,7 +38,7 @@ impl Renames {
             return Ok(false);
         }
         self.check_nothing_locked(from).await?;
-        let begin = Rename { is_atomic: true, ..Rename::new(from.clone(), to.clone(), None) };
+        let begin = Rename { from: from.clone(), to: to.clone(), stage: RenameStage::BeginAtomic };
         let _begin = claim.scope(self.coordinator.announce(begin)).await;
         current_cancellation().run(|| Ok(()))?;
         let renaming = async {

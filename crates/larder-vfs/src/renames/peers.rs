@@ -19,7 +19,8 @@ use futures::{StreamExt, future::join_all, stream};
 use larder_client::{
     Caller,
     message::StatRequest,
-    move_lock::{MoveGuard, Rename},
+    move_lock::MoveGuard,
+    rename::{Rename, RenameStage},
     write::Receipt,
 };
 use larder_core::{ErrorKind, FileStatus, Key, Path, Version};
@@ -68,15 +69,16 @@ impl Renames {
     /// Applies a step that another mount has announced.
     pub(crate) async fn follow_rename(self: Arc<Self>, step: Rename) -> MoveGuard {
         let Rename { from, to, .. } = step.clone();
-        if step.is_removal() {
+        if step.stage == RenameStage::Removal {
             // The save of a file that was just created there restores the directory.
             if !self.versions.has_local_entries(&from).await.unwrap_or(true) {
                 self.names.detach_directory(&from);
             }
             return MoveGuard::new(());
         }
-        let is_native = step.is_atomic || !self.namespace.is_object_store(&from);
-        let is_switch = step.copies.is_some();
+        let is_native =
+            step.stage == RenameStage::BeginAtomic || !self.namespace.is_object_store(&from);
+        let is_switch = matches!(step.stage, RenameStage::Switch(_));
         let intent = if is_switch || is_native { Intent::Read } else { Intent::Change };
         // Calls wait at the new name until every node has moved its draft there.
         let holds_new = !is_switch || !(step.is_directory() || self.drafts_at(&from).is_empty());

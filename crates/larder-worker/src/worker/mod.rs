@@ -366,7 +366,7 @@ impl Worker {
             catch_up: CatchUp::new(&resources, &foundation.router, &publisher),
             renames: Renames::new(
                 resources.clone(),
-                Arc::clone(&move_locks),
+                Arc::clone(&foundation.router),
                 Arc::clone(&publisher),
             ),
             writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, shared),

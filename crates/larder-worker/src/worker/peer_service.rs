@@ -122,9 +122,7 @@ impl Worker {
             PeerOperation::List(request, age_max) => {
                 self.lister.list_for_peer(&mount, request, age_max).await
             }
-            PeerOperation::Announce(announced) => {
-                Ok(self.plans.receive_announcement(&mount, announced))
-            }
+            PeerOperation::Announce(files) => Ok(self.plans.receive_announcement(&mount, files)),
             PeerOperation::Watermark(age) => {
                 mount.history.watermark.raise(age, &self.clock);
                 self.interests.release_absences(&mount);
@@ -144,6 +142,8 @@ impl Worker {
             }
             PeerOperation::CatchUp { .. }
             | PeerOperation::Declare(_)
+            | PeerOperation::EndRename { .. }
+            | PeerOperation::FollowRename(_)
             | PeerOperation::Interest(_)
             | PeerOperation::ListMoves { .. }
             | PeerOperation::LockMove(_)
@@ -233,11 +233,18 @@ impl Worker {
                 if lock.kind == MoveKind::Directory {
                     self.replaced.notify_renaming(&lock.from);
                 }
-                let reply = self.writer.locks.lock_for_peer(lock);
-                Ok(PeerResponse::Lock(reply.max(self.renames.apply(lock).await)))
+                Ok(PeerResponse::Lock(self.writer.locks.lock_for_peer(lock)))
             }
             PeerOperation::UnlockMove(lock) => {
                 self.writer.locks.unlock(lock);
+                Ok(PeerResponse::Ack)
+            }
+            PeerOperation::FollowRename(message) => {
+                let is_applied = self.renames.apply_for_peer(message).await;
+                Ok(PeerResponse::Following { is_applied })
+            }
+            PeerOperation::EndRename { id } => {
+                self.renames.end(*id);
                 Ok(PeerResponse::Ack)
             }
             PeerOperation::ListMoves { node } => {

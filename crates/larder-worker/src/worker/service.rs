@@ -19,8 +19,9 @@ use larder_protocol::wire::{
         PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
         WholeFileRequest, WorkerReport,
     },
-    move_lock::{MoveGuard, Rename},
+    move_lock::MoveGuard,
     prefetch::{PrefetchRequest, Prefetched},
+    rename::Rename,
     service::{
         AdminService, ChangeListener, FreshnessService, KnownMarker, LoadService, MetadataService,
         ReadPermissions, ReadService, StoreService, WriteService,

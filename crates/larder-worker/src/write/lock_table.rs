@@ -80,14 +80,10 @@ impl LockTable {
         held.map(|it| it.granted_by.clone()).unwrap_or_default()
     }
 
-    pub(super) fn holds(&self, lock: &MoveLock, now: Duration) -> bool {
-        self.locks.iter().any(|held| held.lock.id == lock.id && held.expiry > now)
-    }
-
-    /// Returns the locks of `node` that hold changes back.
+    /// Returns the locks of `node`.
     pub(super) fn barriers_of(&self, node: WorkerId) -> Vec<MoveLock> {
         let locks = self.locks.iter().map(|held| &held.lock);
-        locks.filter(|it| it.node == node && it.kind != MoveKind::Rename).cloned().collect()
+        locks.filter(|it| it.node == node).cloned().collect()
     }
 
     pub(super) fn unlock(&mut self, lock: &MoveLock) {
@@ -130,7 +126,7 @@ fn holds_back(lock: &MoveLock, kind: ChangeKind, files: &[String]) -> bool {
     (lock.kind, kind) == (MoveKind::Removal, ChangeKind::Write) && files.contains(&lock.from)
 }
 
-/// Claims keep the renames of directories apart too, but a node of 0.4.0 takes none.
+/// Claims keep the renames of directories apart too, but only while their arbiter is undisputed.
 fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
     let contains = |outer, inner: &MoveLock| covers(outer, &inner.from) || covers(outer, &inner.to);
     held.kind == new.kind && (contains(held, new) || contains(new, held))
@@ -143,7 +139,7 @@ mod tests {
     const LEASE: (Duration, Duration) = (Duration::ZERO, Duration::from_secs(10));
 
     fn lock(kind: MoveKind, from: &str, to: &str) -> MoveLock {
-        MoveLock { node: WorkerId(1), id: 0, kind, from: from.into(), to: to.into(), rename: None }
+        MoveLock { node: WorkerId(1), id: 0, kind, from: from.into(), to: to.into() }
     }
 
     #[test]

@@ -41,17 +41,15 @@ use crate::{
     resources::Resources,
 };
 
-/// How long a peer keeps a lock that is not renewed.
-const LEASE: Duration = Duration::from_secs(10);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a peer keeps a lock, or the step of a rename, that is not renewed.
+pub(super) const LEASE: Duration = Duration::from_secs(10);
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a change or a move waits for the lock of another move.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(600);
 /// How long a rename waits for the changes in progress, during which new ones wait too.
-const DRAIN_WAIT_MAX: Duration = Duration::from_secs(60);
+pub(super) const DRAIN_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a move keeps asking a peer that may only have stalled.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
-/// A peer that has been silent for longer has not just stalled, and no further move waits for it.
-const STALL_MAX: Duration = Duration::from_secs(6);
+pub(super) const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The bounds of the random pause between two attempts, which grows with the time spent waiting.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -200,7 +198,7 @@ impl MoveLocks {
 
     /// Returns a new lock of one name.
     pub(super) fn new_lock(&self, kind: MoveKind, to: String) -> MoveLock {
-        MoveLock { node: self.id, id: self.random.next(), kind, from: to.clone(), to, rename: None }
+        MoveLock { node: self.id, id: self.random.next(), kind, from: to.clone(), to }
     }
 
     /// Takes a lock that no other excludes, on this node and on `nodes`.
@@ -210,14 +208,6 @@ impl MoveLocks {
         nodes: Vec<WorkerId>,
     ) -> Result<MoveGuard> {
         waiting(Wait::Peer, self.try_lock(lock, nodes)).await.map(MoveGuard::new)
-    }
-
-    /// Waits until a lock is released or has expired.
-    pub(super) async fn released(&self, lock: &MoveLock) {
-        let holds = || self.table.lock().holds(lock, self.clock.elapsed());
-        while let (unlocked, true) = (self.unlocked.notified(), holds()) {
-            self.clock.timeout(PAUSE_MAX, unlocked).await;
-        }
     }
 
     /// Takes or renews a peer's lock. The peer keeps its own moves apart, so an earlier lock of the
@@ -278,19 +268,14 @@ impl MoveLocks {
 
     /// Returns `None` if the move goes on without an answer.
     async fn ask(&self, node: WorkerId, lock: &MoveLock, is_patient: bool) -> Option<LockReply> {
-        let is_silent = || self.router.cluster().is_none_or(|peers| peers.is_silent(node));
-        // A peer that misses the step of a rename sets its open files aside.
-        let outwaits_silence = || {
-            lock.kind == MoveKind::Rename
-                && self.router.cluster().is_some_and(|it| it.was_heard_within(node, STALL_MAX))
-        };
+        if self.router.cluster().is_none_or(|peers| peers.is_silent(node)) {
+            return None;
+        }
+        // A peer that is gone fails before the timeout.
         let timeout = self.clock.elapsed() + TELL_WAIT_MAX;
-        // A peer that is gone, or runs an earlier release, fails before the timeout.
-        let has_stalled = || self.clock.elapsed() >= timeout || (is_silent() && outwaits_silence());
-        let request = self.router.tell_node(node, PeerOperation::LockMove(lock.clone()));
-        match if is_silent() { None } else { request.await.ok() } {
-            Some(PeerResponse::Lock(reply)) => Some(reply),
-            None if is_patient && has_stalled() => Some(LockReply::Draining),
+        match self.router.tell_node(node, PeerOperation::LockMove(lock.clone())).await {
+            Ok(PeerResponse::Lock(reply)) => Some(reply),
+            Err(_) if is_patient && self.clock.elapsed() >= timeout => Some(LockReply::Draining),
             _ => None,
         }
     }
