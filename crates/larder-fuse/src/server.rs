@@ -401,7 +401,7 @@ impl Filesystem for FuseServer {
         let old = entry(parent, name);
         let new = entry(newparent, newname);
         let (vfs, request) = self.begin(req);
-        let work = async move { vfs.rename(request, (&old, &new), flags.is_empty()).await };
+        let work = async move { vfs.rename(request, &old, &new, flags.is_empty()).await };
         let call = FuseOperation("rename").by(request);
         self.executor.run_committing(call, Some(()), work, reply_empty(reply));
     }

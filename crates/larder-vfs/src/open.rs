@@ -54,7 +54,7 @@ impl Vfs {
         let _paths = self.names.lock_paths(Intent::Read, &[number]).await;
         let opened =
             self.context.serve(request, pin!(self.open_inode(request, number, flags))).await;
-        opened.map_err(|error| self.retry_if_stale(error, request, (number, flags)))
+        opened.map_err(|error| self.retry_if_stale(error, request, number, flags))
     }
 
     /// Creates a file with the permissions `mode`, and opens it for writing.
@@ -79,7 +79,7 @@ impl Vfs {
             let attempt = || async {
                 let draft = self.create_file(name, mode, flags).await?;
                 let opened =
-                    self.open_draft(&draft, OpenMode::Write, (request, flags), grant.clone());
+                    self.open_draft(&draft, OpenMode::Write, request, flags, grant.clone());
                 Ok((opened?, draft))
             };
             with_grant(grant.clone(), Box::pin(self.context.retry_while_stale(attempt))).await
@@ -138,7 +138,7 @@ impl Vfs {
             }
             let draft =
                 Box::pin(with_grant(grant.clone(), self.versions.draft_of(number, pin))).await?;
-            let handle = self.open_draft(&draft, OpenMode::Write, (request, flags), grant)?;
+            let handle = self.open_draft(&draft, OpenMode::Write, request, flags, grant)?;
             return Ok(opened_draft(&handle, self.names.keeps_cache(number)));
         }
         if pin.is_none() {
@@ -150,7 +150,7 @@ impl Vfs {
                 Box::pin(self.versions.check_not_replaced(draft)).await?;
             }
             if let Some(draft) = Box::pin(self.versions.hold_to_read(draft)).await? {
-                let handle = self.open_draft(&draft, OpenMode::Read, (request, flags), grant)?;
+                let handle = self.open_draft(&draft, OpenMode::Read, request, flags, grant)?;
                 return Ok(opened_draft(&handle, self.names.keeps_cache(number)));
             }
             self.versions.release_inode(draft);
@@ -228,7 +228,7 @@ impl Vfs {
                     number,
                     self.namespace.open(inode).await?,
                 );
-                self.admit_reader(opening, inode, (request, flags), start).await?
+                self.admit_reader(opening, inode, request, flags, start).await?
             }
         };
         let path = opening.stored.handle.path();
@@ -249,7 +249,8 @@ impl Vfs {
         &self,
         mut opening: PendingOpen,
         inode: &Inode,
-        (request, flags): (Request, OFlags),
+        request: Request,
+        flags: OFlags,
         start: ChangeCount,
     ) -> Result<PendingOpen> {
         let stored = Arc::clone(&opening.stored);
@@ -279,7 +280,8 @@ impl Vfs {
         &self,
         draft: &Arc<Draft>,
         access: OpenMode,
-        (opener, flags): (Request, OFlags),
+        opener: Request,
+        flags: OFlags,
         grant: Grant,
     ) -> Result<Arc<DraftHandle>> {
         let backing = self.handles.files.io_modes.join(draft, &[]);

@@ -145,7 +145,8 @@ impl Vfs {
         self: &Arc<Self>,
         error: Error,
         request: Request,
-        (number, flags): (u64, OFlags),
+        number: u64,
+        flags: OFlags,
     ) -> Error {
         if !is_outdated(&error) {
             return error;
@@ -295,7 +296,7 @@ impl Vfs {
             ),
             Inode::File(_, status) if status.is_link() => return Ok(None),
             Inode::File(_, status) if is_read => {
-                self.pin_version((request, flags), &path, status).await?
+                self.pin_version(request, flags, &path, status).await?
             }
             _ => {
                 let grant = self.names.authorize_write(request, &path)?;
@@ -314,7 +315,8 @@ impl Vfs {
 
     async fn pin_version(
         self: &Arc<Self>,
-        (request, flags): (Request, OFlags),
+        request: Request,
+        flags: OFlags,
         path: &Path,
         found: &FileStatus,
     ) -> Result<(Inode, Pin)> {
@@ -327,7 +329,7 @@ impl Vfs {
         let reference = self.names.inodes.reference(&inode);
         let opening = self.handles.files.begin_open(request, reference.number, handle);
         bytes.into_iter().for_each(|bytes| self.handles.files.hold(&opening.file, bytes));
-        let opening = self.admit_reader(opening, &inode, (request, flags), changes).await?;
+        let opening = self.admit_reader(opening, &inode, request, flags, changes).await?;
         Ok((inode, Pin::Version(opening, reference)))
     }
 

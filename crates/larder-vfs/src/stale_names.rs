@@ -58,7 +58,7 @@ impl Vfs {
         number: u64,
     ) -> Result<()> {
         let recalled = self.versions.recall(number).await;
-        recalled.map_err(|error| self.retry_if_stale(error, request, (number, OFlags::WRONLY)))
+        recalled.map_err(|error| self.retry_if_stale(error, request, number, OFlags::WRONLY))
     }
 
     async fn check_revoked(
@@ -75,7 +75,7 @@ impl Vfs {
                 {
                     self.caches.record_writer(request);
                 }
-                Err(self.retry_if_stale(self.turn_away(request, number), request, (number, flags)))
+                Err(self.retry_if_stale(self.turn_away(request, number), request, number, flags))
             }
             Some(SystemCall::ByPath) => Err(self.turn_away(request, number)),
             None if state == LeaseState::Revoked && self.has_lost_name(number).await => {

@@ -483,7 +483,7 @@ impl Kernel {
         self.server.caches.remove_name(&old);
         self.server.caches.remove_name(&new);
         self.server
-            .request(thread, async |vfs, request| vfs.rename(request, (&old, &new), replaces).await)
+            .request(thread, async |vfs, request| vfs.rename(request, &old, &new, replaces).await)
             .await
     }
 }

@@ -34,10 +34,11 @@ impl Vfs {
     pub async fn rename(
         &self,
         request: Request,
-        names: (&EntryName, &EntryName),
+        old: &EntryName,
+        new: &EntryName,
         replaces: bool,
     ) -> Result<()> {
-        self.renames.rename(request, names, replaces).await
+        self.renames.rename(request, old, new, replaces).await
     }
 
     /// Removes a file.

@@ -82,8 +82,7 @@ impl Vfs {
                 self.names.authorize_inode(request, number, Access::WRITE_OK)?;
                 self.recall_before_change(request, number).await?;
                 let truncated = self.change_inode(request, number, changes).await;
-                truncated
-                    .map_err(|it| self.retry_if_stale(it, request, (number, OFlags::WRONLY)))?
+                truncated.map_err(|it| self.retry_if_stale(it, request, number, OFlags::WRONLY))?
             }
         }
         self.names.touch_ctime(number);
@@ -113,7 +112,7 @@ impl Vfs {
         self.names.authorize_inode(request, number, Access::WRITE_OK)?;
         let changed = match self.versions.recall(number).await {
             Err(error) if self.versions.stays_with_peer(number).await => {
-                return Err(self.retry_if_stale(error, request, (number, OFlags::WRONLY)));
+                return Err(self.retry_if_stale(error, request, number, OFlags::WRONLY));
             }
             Err(error) => Err(error),
             Ok(()) => {

@@ -55,7 +55,7 @@ impl Renames {
                 return Ok(false);
             }
         }
-        claim.scope(self.announce((from, to), Some(&[]))).await;
+        claim.scope(self.announce(from, to, Some(&[]))).await;
         Ok(true)
     }
 

@@ -68,7 +68,7 @@ impl Renames {
         let _guard = self.handles.files.changes.begin(from.clone());
         if !self.namespace.is_object_store(from) {
             // Now that all nodes have ended their uploads, they follow those once more.
-            self.announce((from, to), None).await;
+            self.announce(from, to, None).await;
             self.check_empty(to, only_if).await?;
             let renaming = async { self.namespace.rename_native(from, to, None).await.map(drop) };
             return match self.move_native(&rename, renaming).await {
@@ -109,16 +109,16 @@ impl Renames {
         let DirectoryRename { from, to, .. } = &*rename;
         let copies =
             Vec::from_iter(copied.values().map(|it| (&it.source.version, &it.copy.version)));
-        let _switch = lock.scope(self.announce((from, to), Some(&copies))).await;
+        let _switch = lock.scope(self.announce(from, to, Some(&copies))).await;
         let removed = Box::pin(async {
             match lock.has_lapsed() && !copied.is_empty() {
-                true => self.finish_lapsed(lock, (journal, rename), &copied).await,
+                true => self.finish_lapsed(lock, journal, rename, &copied).await,
                 false => self.remove_originals(lock, journal, rename).await,
             }
         })
         .await;
         // Programs may have entered the old directory during its removal.
-        self.announce((from, to), Some(&[])).await;
+        self.announce(from, to, Some(&[])).await;
         removed.map(drop)
     }
 
@@ -188,7 +188,7 @@ impl Renames {
         journal.put(rename)?;
         let _reads = self.names.rename_locks.exclude(rename, Intent::Read).await;
         self.names.rename_locks.end_filling(&rename.to);
-        self.switch_to_copies((journal, rename), &copied).await?;
+        self.switch_to_copies(journal, rename, &copied).await?;
         Ok(copied)
     }
 
@@ -199,7 +199,8 @@ impl Renames {
     async fn finish_lapsed(
         &self,
         lapsed: MoveGuard,
-        (journal, rename): (&RenameJournal, &DirectoryRename),
+        journal: &RenameJournal,
+        rename: &DirectoryRename,
         copied: &HashMap<Key, Receipt>,
     ) -> Result<MoveGuard> {
         let DirectoryRename { from, to, .. } = rename;

@@ -24,7 +24,8 @@ impl Renames {
     pub(crate) async fn rename(
         self: &Arc<Self>,
         request: Request,
-        (old, new): (&EntryName, &EntryName),
+        old: &EntryName,
+        new: &EntryName,
         replaces: bool,
     ) -> Result<()> {
         let only_if = (!replaces).then_some(Precondition::Absent);
@@ -66,8 +67,8 @@ impl Renames {
         let _links = self.handles.open_links.lock_for_rename(&from.file).await;
         if let Some((number, inode)) = self.names.repeated_subject() {
             let is_done = match &*inode {
-                Inode::Directory(_) => self.resume_directory(number, old, (&from, &to)).await?,
-                _ => self.resume_file((number, &inode), (old, new)).await?,
+                Inode::Directory(_) => self.resume_directory(number, old, &from, &to).await?,
+                _ => self.resume_file(number, &inode, old, new).await?,
             };
             if is_done {
                 self.on_renamed(number, &from, &to);
@@ -146,17 +147,17 @@ impl Renames {
         let is_native = !self.namespace.is_object_store(&from.file);
         let (source, target) = &announced_names(&inode, &from, &to)?;
         let _begin = match is_native || lock.is_none() {
-            true => self.announce((source, target), None).await,
+            true => self.announce(source, target, None).await,
             false => None,
         };
-        let moving = Box::pin(self.move_inode((number, &inode), (&from, &to), only_if, renamer));
+        let moving = Box::pin(self.move_inode(number, &inode, &from, &to, only_if, renamer));
         if let Err(error) = fence_removals(lock.as_ref(), moving).await {
             let is_copied = self.names.path_of(number).as_ref() == Some(&to.file);
             let lapsed = lock.take_if(|it| is_copied && it.has_lapsed()).ok_or(error)?;
             Box::pin(self.resume_lapsed(lapsed, &from.file, &to.file)).await?;
         }
         if is_native {
-            self.announce((source, target), Some(&[])).await;
+            self.announce(source, target, Some(&[])).await;
         }
         self.on_renamed(number, &from, &to);
         Ok(())
@@ -181,8 +182,10 @@ impl Renames {
 
     async fn move_inode(
         self: &Arc<Self>,
-        (number, inode): (u64, &Inode),
-        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        number: u64,
+        inode: &Inode,
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<()> {
@@ -206,7 +209,7 @@ impl Renames {
             }
             Inode::Draft(draft) => {
                 self.remove_destination_symlink(to, only_if.as_ref()).await?;
-                let renamed = self.rename_draft(draft, (from, to), only_if, renamer).await;
+                let renamed = self.rename_draft(draft, from, to, only_if, renamer).await;
                 if renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
                     // The kernel will retry the rename. Save the batched metadata now, so that the
                     // retry does not find this draft again.
@@ -216,7 +219,7 @@ impl Renames {
             }
             Inode::File(_, status) => {
                 self.remove_destination_symlink(to, only_if.as_ref()).await?;
-                self.rename_version((number, status), from, to, only_if).await?;
+                self.rename_version(number, status, from, to, only_if).await?;
             }
             Inode::Root => return Err(crate::refusal::read_only()),
         }

@@ -41,7 +41,8 @@ impl Renames {
 
     pub(super) async fn rename_version(
         &self,
-        (number, status): (u64, &FileStatus),
+        number: u64,
+        status: &FileStatus,
         from: &EntryLocation<'_>,
         to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
@@ -52,11 +53,11 @@ impl Renames {
             true => status.clone(),
             false => self.namespace.revalidate(&from.file, status).await?,
         };
-        if self.rename_in_place((number, &status), from, to).await? {
+        if self.rename_in_place(number, &status, from, to).await? {
             return Ok(());
         }
         let own = status.attributes.as_deref().cloned();
-        let request = CopyRequest { only_if, ..self.copy_request(from, to, (&status, own)).await };
+        let request = CopyRequest { only_if, ..self.copy_request(from, to, &status, own).await };
         let Receipt { source, copy, .. } = self.replacing(to, self.namespace.copy(request)).await?;
         let moved = Some(source.version.clone());
         let copied = copy.version.clone();
@@ -67,7 +68,7 @@ impl Renames {
         let copy = if copy.length == status.length { copy } else { status };
         self.names.inodes.rebind(number, Inode::File(to.file.clone(), copy));
         let copies = [(&source.version, &copied)];
-        let _switch = self.announce((&from.file, &to.file), Some(&copies)).await;
+        let _switch = self.announce(&from.file, &to.file, Some(&copies)).await;
         self.names.remove_moved(&from.file, moved, Some(&copied)).await
     }
 
@@ -77,7 +78,8 @@ impl Renames {
     /// replaced file.
     async fn rename_in_place(
         &self,
-        (number, status): (u64, &FileStatus),
+        number: u64,
+        status: &FileStatus,
         from: &EntryLocation<'_>,
         to: &EntryLocation<'_>,
     ) -> Result<bool> {
@@ -113,7 +115,8 @@ impl Renames {
     pub(super) async fn rename_draft(
         &self,
         draft: &Arc<Draft>,
-        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<()> {
@@ -133,14 +136,15 @@ impl Renames {
             return Ok(());
         }
         drop(permit);
-        self.rename_in_store(draft, (from, to), only_if, renamer).await
+        self.rename_in_store(draft, from, to, only_if, renamer).await
     }
 
     /// The caller holds the draft's operation lock.
     async fn rename_in_store(
         &self,
         draft: &Arc<Draft>,
-        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<()> {
@@ -153,14 +157,14 @@ impl Renames {
         }
         draft.set_local_flag(field::RENAMED);
         let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
-        if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
+        if Box::pin(self.publish(draft, from, to, only_if.clone(), renamer)).await? {
             return Ok(());
         }
         let mut request = None;
         if let Some((status, attributes)) = draft.copy_source() {
             // Keep the stored attributes if the draft's next upload will replace the copy anyway.
             let is_final = !draft.has_unsaved_data() || inherits;
-            let copy = self.copy_request(from, to, (&status, is_final.then_some(attributes))).await;
+            let copy = self.copy_request(from, to, &status, is_final.then_some(attributes)).await;
             request = Some(CopyRequest { only_if: only_if.clone(), ..copy });
         }
         let attributes = request.as_ref().and_then(|it| it.attributes.clone());
@@ -195,7 +199,7 @@ impl Renames {
         draft.reopen(&current_grant());
         self.saves.reclaim_name(draft).await;
         let _switch = match &versions {
-            Some((of, copy)) => self.announce((&from.file, &to.file), Some(&[(of, copy)])).await,
+            Some((of, copy)) => self.announce(&from.file, &to.file, Some(&[(of, copy)])).await,
             None => None,
         };
         self.remove_old_name(draft, from, moved, base).await
@@ -226,7 +230,8 @@ impl Renames {
         &self,
         from: &EntryLocation<'_>,
         to: &EntryLocation<'_>,
-        (status, attributes): (&FileStatus, Option<Attributes>),
+        status: &FileStatus,
+        attributes: Option<Attributes>,
     ) -> CopyRequest {
         let request = CopyRequest::new(from.file.clone(), to.file.clone());
         let request = CopyRequest { source: Some(status.clone()), ..request };

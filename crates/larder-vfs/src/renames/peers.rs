@@ -49,7 +49,8 @@ impl Renames {
     /// Announces the beginning of a rename, or its switch to `copies`; see [`Rename`].
     pub(super) async fn announce(
         &self,
-        (from, to): (&Path, &Path),
+        from: &Path,
+        to: &Path,
         copies: Option<&[(&Version, &Version)]>,
     ) -> Option<MoveGuard> {
         if !self.coordinator.follows_renames() {
@@ -154,7 +155,7 @@ impl Renames {
         if stays && !step.is_directory() {
             return None;
         }
-        move_draft(drafts, (draft, &draft.writer()), &names(step), copy.or(own)).ok()?;
+        move_draft(drafts, draft, &draft.writer(), &names(step), copy.or(own)).ok()?;
         drop(lock);
         self.handles.open_links.rename(&path, &draft.path());
         self.saves.reclaim_name(draft).await;

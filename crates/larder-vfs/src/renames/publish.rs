@@ -33,7 +33,8 @@ impl Renames {
     pub(super) async fn publish(
         &self,
         draft: &Arc<Draft>,
-        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<bool> {

@@ -20,7 +20,8 @@ impl Renames {
     /// there.
     pub(super) async fn switch_to_copies(
         self: &Arc<Self>,
-        (journal, rename): (&RenameJournal, &DirectoryRename),
+        journal: &RenameJournal,
+        rename: &DirectoryRename,
         copied: &HashMap<Key, Receipt>,
     ) -> Result<()> {
         let drafts = self.names.drafts_of(&rename.from)?;
@@ -47,7 +48,7 @@ impl Renames {
                 }
                 (_, None) => None,
             };
-            move_draft(drafts, (&draft, &current_grant()), rename, stored)?;
+            move_draft(drafts, &draft, &current_grant(), rename, stored)?;
         }
         self.detach_replaced(rename);
         self.rebind_all(rename, copied);
@@ -70,7 +71,7 @@ impl Renames {
         }
         renaming.await?;
         for draft in &below {
-            move_draft(drafts, (draft, &current_grant()), rename, draft.stored_status())?;
+            move_draft(drafts, draft, &current_grant(), rename, draft.stored_status())?;
         }
         self.detach_replaced(rename);
         self.rebind_all(rename, &HashMap::new());
@@ -127,7 +128,8 @@ impl Renames {
 /// Gives a draft its new path, at which the store has `stored`, unless it has lost the old one.
 pub(super) fn move_draft(
     drafts: &Drafts,
-    (draft, writer): (&Arc<Draft>, &Grant),
+    draft: &Arc<Draft>,
+    writer: &Grant,
     rename: &DirectoryRename,
     stored: Option<FileStatus>,
 ) -> Result<()> {

@@ -24,8 +24,10 @@ impl Renames {
     /// Finishes the rename of a file. Returns `false` if it must start again instead.
     pub(super) async fn resume_file(
         self: &Arc<Self>,
-        (number, inode): (u64, &Inode),
-        (old, new): (&EntryName, &EntryName),
+        number: u64,
+        inode: &Inode,
+        old: &EntryName,
+        new: &EntryName,
     ) -> Result<bool> {
         let from = self.names.locate(old)?.file;
         let to = self.names.locate(new)?.file;
@@ -75,7 +77,8 @@ impl Renames {
         self: &Arc<Self>,
         number: u64,
         old: &EntryName,
-        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
     ) -> Result<bool> {
         let from = from.as_directory()?;
         let to = to.as_directory()?;
@@ -90,7 +93,7 @@ impl Renames {
             if !self.has_moved_atomically(&rename).await? {
                 return Ok(false);
             }
-            self.announce((from, to), Some(&[])).await;
+            self.announce(from, to, Some(&[])).await;
         } else if !self.is_gone(old).await? {
             return Ok(false);
         }
@@ -145,7 +148,7 @@ impl Renames {
             guards.push((changes, self.handles.files.changes.begin(rename.from.clone())));
             let switched = async {
                 let copied = drafts.staging.find_copies(&current_grant(), journal, rename).await?;
-                self.switch_to_copies((journal, rename), &copied).await
+                self.switch_to_copies(journal, rename, &copied).await
             };
             if let Err(error) = switched.await {
                 let from = &rename.from;
