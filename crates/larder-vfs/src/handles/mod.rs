@@ -32,7 +32,7 @@ pub(crate) use io_modes::{BackingFile, TakenFile};
 pub(crate) use open_file::OpenFile;
 pub(crate) use open_files::PendingOpen;
 pub(crate) use open_links::OpenLink;
-pub(crate) use pending_changes::ChangeCount;
+pub(crate) use pending_changes::{ChangeCount, ChangeGuard};
 pub use read_permits::waiting_reads_max;
 pub(crate) use small_files::has_small_base;
 pub(crate) use table::OpenTable;

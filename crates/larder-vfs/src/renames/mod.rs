@@ -4,7 +4,8 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `entry` | the steps of a rename |
+//! | `entry` | serving the call |
+//! | `steps` | the three steps of a rename: prepare, move and finish |
 //! | `recovery` | continuing the rename that a previous process began |
 //! | `file`, `publish` | moving a file by a copy, or by the upload of its draft |
 //! | `local` | moving a file that write-back has not uploaded yet |
@@ -24,6 +25,7 @@ mod publish;
 mod rebinding;
 mod recovery;
 mod state;
+mod steps;
 mod target;
 
 pub(crate) use state::Renames;
