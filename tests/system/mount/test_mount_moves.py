@@ -75,6 +75,25 @@ def test_attributes_of_an_open_file_do_not_go_to_its_successor(directory, tmp_pa
     assert there.stat().st_mode & 0o777 != 0o600
 
 
+def test_the_log_explains_a_failed_rename_but_no_ordinary_refusal(mounted, lake, proxy, stored):
+    (lake / "empty").mkdir(), (lake / "full").mkdir(), (lake / "full/old").write_text("ours")
+    with pytest.raises(OSError, match="not empty"):
+        (lake / "empty").rename(lake / "full")
+    denied = {"status": {"code": 403, "body": "<Error><Code>AccessDenied</Code></Error>"}}
+    for method, step, left, keys in (
+        ("PUT", "move", "the old name keeps its data", {"full/old"}),
+        ("DELETE", "finish", "the old name may remain", {"full/old", "full/new"}),
+    ):
+        proxy.faults({"match": {"method": method, "path_contains": "/full/"}, "action": denied})
+        with pytest.raises(PermissionError):
+            (lake / "full/old").rename(lake / "full/new")
+        mounted.wait_for_log(f"step={step}")
+        line = next(it for it in mounted.log.read_text().splitlines() if f"step={step}" in it)
+        assert [it for it in ("WARN", "/lake/full/old", "/lake/full/new", left, "AccessDenied") if it not in line] == []
+        assert set(stored()) - {"empty/", "full/"} == keys
+    assert mounted.log.read_text().count("rename failed") == 2
+
+
 def test_a_rename_cut_short_removes_only_its_own_copies(origin, bucket, mounted, lake, proxy, stored):
     before = {f"old/{name}": b"before" for name in ["copied", "edited", "stuck"]}
     for key, body in before.items():

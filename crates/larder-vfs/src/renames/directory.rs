@@ -252,6 +252,5 @@ fn too_many_files(directory: &Path) -> Error {
         "cannot rename {directory} on the mount: it has more than {RENAME_FILES_MAX} objects; use \
          `larder mv -r`"
     );
-    tracing::warn!("{message}");
     Refusal::TooLarge.error(message)
 }

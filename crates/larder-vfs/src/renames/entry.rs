@@ -6,7 +6,11 @@ use std::{pin::pin, sync::Arc};
 use larder_client::{Grant, write::Precondition};
 use larder_core::Result;
 
-use super::{state::Renames, steps::Requested};
+use super::{
+    failure::{Failure, Step},
+    state::Renames,
+    steps::Requested,
+};
 use crate::{
     inodes::Inode,
     names::{EntryLocation, EntryName},
@@ -30,9 +34,15 @@ impl Renames {
         let rename = pin!(async {
             let grant = self.authorize_rename(old, new).await?;
             self.resolver.check_directory(new.parent).await?;
-            with_grant(grant, Box::pin(self.rename_once(old, new, only_if, request.task()))).await
+            let renaming = Box::pin(self.rename_once(old, new, only_if, request.task()));
+            let renamed = with_grant(grant, renaming).await;
+            Ok(renamed.map_err(|it| Failure { is_repeat: self.context.is_repeat(), ..it }))
         });
-        let renamed = self.locks.serve_change(request, None, rename).await;
+        let served = self.locks.serve_change(request, None, rename).await;
+        let renamed = served.map_err(Failure::from).flatten().map_err(|failure| {
+            self.log_failure(old, new, &failure);
+            failure.error
+        });
         Box::pin(self.locks.rename_locks_of_files()).await;
         self.locks.end_reservations(request.id.number());
         renamed
@@ -57,7 +67,7 @@ impl Renames {
         new: &EntryName,
         mut only_if: Option<Precondition>,
         renamer: ProcessTask,
-    ) -> Result<()> {
+    ) -> Result<(), Failure> {
         let from = self.names.locate(old)?;
         let to = self.names.locate(new)?;
         let _links = self.handles.open_links.lock_for_rename(&from.file).await;
@@ -88,10 +98,10 @@ impl Renames {
     }
 
     /// Takes a rename through its steps.
-    async fn move_entry(requested: Requested<'_>) -> Result<()> {
+    async fn move_entry(requested: Requested<'_>) -> Result<(), Failure> {
         let Some(prepared) = requested.prepare().await? else { return Ok(()) };
-        let moved = prepared.move_data().await?;
-        moved.finish().await
+        let moved = prepared.move_data().await.map_err(|it| Step::Move.failed(it))?;
+        moved.finish().await.map_err(|it| Step::Finish.failed(it))
     }
 
     /// Updates the times of a renamed inode and of both directories, and the names of open links.

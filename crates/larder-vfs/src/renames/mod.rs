@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `entry` | serving the call |
 //! | `steps` | the three steps of a rename: prepare, move and finish |
+//! | `failure` | the log line of a rename that has failed |
 //! | `recovery` | continuing the rename that a previous process began |
 //! | `file`, `publish` | moving a file by a copy, or by the upload of its draft |
 //! | `local` | moving a file that write-back has not uploaded yet |
@@ -18,6 +19,7 @@
 mod atomic;
 mod directory;
 mod entry;
+mod failure;
 mod file;
 mod local;
 mod peers;

@@ -4,11 +4,12 @@
 use std::{collections::HashMap, fmt::Debug, sync::Arc};
 
 use larder_client::{move_lock::MoveGuard, write::Receipt};
-use larder_core::Key;
+use larder_core::{Key, TokenBucket};
 use larder_staging::DirectoryRename;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
+use super::failure::warning_limit;
 use crate::{
     context::MountContext, coordinator::Coordinator, foundation::Foundation, handles::Handles,
     kernel_caches::KernelCaches, locks::FileLocks, names::Names, rename_locks::LockGuard,
@@ -46,6 +47,8 @@ pub(crate) struct Renames {
     pub(super) interrupted_copies: Mutex<Vec<InterruptedCopy>>,
     /// Set once the directory renames of a previous process are completed or rolled back.
     pub(super) renames_recovered: SetOnce<()>,
+    /// Limits the warnings about failed renames.
+    pub(super) warnings: Mutex<TokenBucket>,
 }
 
 impl Renames {
@@ -58,6 +61,7 @@ impl Renames {
     ) -> Arc<Self> {
         let Foundation { context, namespace, coordinator, names, handles } = foundation.clone();
         Arc::new(Self {
+            warnings: warning_limit(context.elapsed()).into(),
             context,
             namespace,
             coordinator,
