@@ -14,7 +14,7 @@ use crate::{
     kernel_caches::SystemCall,
     names::{EntryLocation, EntryName, NAME_LENGTH_MAX},
     refusal::{forgotten, too_long, unmounted},
-    rename_locks::{Intent, LockGuard},
+    rename_locks::{Intent, LockGuard, REPLY_MARGIN},
     request::{Request, current_grant},
     store::ResolvedEntry,
     vfs::Vfs,
@@ -22,6 +22,8 @@ use crate::{
 
 /// How long a lookup waits for another node to remove an old directory.
 const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How many times a lookup waits for the calls that keep the kernel from moving a directory.
+const MOVE_WAITS_MAX: usize = 4;
 /// A shorter lookup is not worth the search for its caller's usage account.
 const NOTABLE_WAIT: Duration = Duration::from_millis(1);
 
@@ -30,6 +32,9 @@ impl Vfs {
     pub async fn lookup(self: &Arc<Self>, request: Request, name: &EntryName) -> Result<Entry> {
         if name.name.len() > NAME_LENGTH_MAX {
             return Err(too_long());
+        }
+        if !self.move_blockers(name).is_empty() {
+            Box::pin(self.outwait_move_blockers(name)).await;
         }
         // A writer repeats the walk to a leased name, and the old path would be gone by then.
         let (_paths, ttl_max) = match self.names.lock_entry(Intent::Read, name).now_or_never() {
@@ -54,12 +59,36 @@ impl Vfs {
         });
         let ResolvedEntry { inode, ttl } = self.context.serve(request, resolve).await?;
         let entry = Entry { stat: self.caches.remember(request, &inode), ttl: ttl.min(ttl_max) };
+        if matches!(inode, Inode::Directory(_)) {
+            self.names.rename_locks.settle_move(entry.stat.inode, self.context.elapsed());
+        }
         Ok(self.caches.lease_name(request, &inode, entry, began))
     }
 
     /// Returns whether a lookup of `name` waits for a rename, which may outlast its timeout.
     pub fn awaits_rename(&self, name: &EntryName) -> bool {
         self.names.rename_locks.excludes_read(|| Vec::from_iter(self.names.entry_lock_path(name)))
+            || !self.move_blockers(name).is_empty()
+    }
+
+    /// Returns the calls that keep the kernel from moving a directory to its new `name`.
+    fn move_blockers(&self, name: &EntryName) -> Vec<u64> {
+        let path = || self.names.entry_lock_path(name);
+        let number = || Some(self.names.inodes.number(&Inode::Directory(path()?)));
+        self.names.rename_locks.move_blockers(number, self.context.elapsed())
+    }
+
+    /// Waits for those calls. It holds no lock meanwhile, because they may wait for one.
+    async fn outwait_move_blockers(&self, name: &EntryName) {
+        for _ in 0..MOVE_WAITS_MAX {
+            let calls = self.move_blockers(name);
+            if calls.is_empty() {
+                return;
+            }
+            self.names.rename_locks.outwait(&calls).await;
+            // The kernel keeps their locks until it has applied the replies.
+            self.context.clock().sleep(REPLY_MARGIN).await;
+        }
     }
 
     /// Has the waits of the current request count for its caller, as those of a read do.
@@ -151,6 +180,9 @@ impl Vfs {
     /// Drops `count` of the kernel's references to an inode.
     pub fn forget(&self, number: u64, count: u64) {
         self.names.inodes.forget(number, count);
+        if self.names.inodes.get(number).is_none() {
+            self.names.rename_locks.forget_move(number);
+        }
         self.caches.end_lease(number);
         self.caches.unindex(number);
     }

@@ -6,6 +6,10 @@
 //! new paths. A call takes its lock before it uses a path. A second lock could deadlock, unless it
 //! is a read lock that a change takes.
 //!
+//! The kernel moves a directory that has followed another node's rename when its new name is looked
+//! up. It only tries the locks that this takes, and fails the lookup with `ESTALE` if a call holds
+//! one (`__d_unalias` in `fs/dcache.c`). So that lookup waits for such calls.
+//!
 //! Locking: one mutex guards both lists, and is held while a call looks up its paths.
 
 use std::{
@@ -19,10 +23,14 @@ use larder_staging::DirectoryRename;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::inodes::parent_directory;
+
 /// Directories are hashed into this many slots for the expiry of their names.
 const NAME_SLOTS: u64 = 4096;
-/// How long the kernel may take to apply the reply to a lookup.
-const REPLY_MARGIN: Duration = Duration::from_millis(250);
+/// How long the kernel may take to apply a reply.
+pub(crate) const REPLY_MARGIN: Duration = Duration::from_millis(250);
+/// How long after a lookup the kernel may repeat it, because it could not move the directory.
+const REPEAT_MARGIN: Duration = Duration::from_secs(2);
 
 /// What a call does at its paths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +56,16 @@ struct LockState {
     names: HashMap<u64, Duration>,
     /// The threads that were made to repeat a lookup, with the expiry of that name.
     informed: HashSet<(u32, Duration)>,
+    /// The directories that the kernel may still have in another parent, by inode number.
+    moved: HashMap<u64, MovedDirectory>,
+}
+
+/// A directory that another node has moved to another parent.
+#[derive(Debug)]
+struct MovedDirectory {
+    old_parent: Path,
+    /// When the kernel has moved it for certain. Unknown until its new name is looked up.
+    settled: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -59,6 +77,8 @@ struct Lock {
     vacated: Option<Path>,
     /// The new name, while files are copied there or removed again. Reads wait for that too.
     filling: Option<Path>,
+    /// Whether a lookup waits for this call.
+    is_awaited: bool,
 }
 
 /// The lock of a call or of a rename, which is released on drop.
@@ -162,6 +182,52 @@ impl RenameLocks {
         now < expiry && informed.insert((thread, expiry))
     }
 
+    /// Records that the kernel has the directory `number` in `old_parent`, which it has left.
+    pub(crate) fn record_move(&self, number: u64, old_parent: Path) {
+        let moved = &mut self.state.lock().moved;
+        // Without a lookup since an earlier move, the kernel still has it where it was then.
+        if moved.get(&number).is_none_or(|it| it.settled.is_some()) {
+            moved.insert(number, MovedDirectory { old_parent, settled: None });
+        }
+    }
+
+    /// Records that a lookup returns the directory `number`, which makes the kernel move it.
+    pub(crate) fn settle_move(&self, number: u64, now: Duration) {
+        if let Some(moved) = self.state.lock().moved.get_mut(&number) {
+            moved.settled.get_or_insert(now + REPEAT_MARGIN);
+        }
+    }
+
+    /// Drops the record of a moved directory that the kernel has forgotten.
+    pub(crate) fn forget_move(&self, number: u64) {
+        self.state.lock().moved.remove(&number);
+    }
+
+    /// Returns the calls that keep the kernel from moving a directory to its new parent.
+    pub(crate) fn move_blockers(
+        &self,
+        directory: impl FnOnce() -> Option<u64>,
+        now: Duration,
+    ) -> Vec<u64> {
+        let state = self.state.lock();
+        if state.moved.is_empty() {
+            return Vec::new();
+        }
+        let moved = directory().and_then(|number| state.moved.get(&number));
+        let Some(moved) = moved.filter(|it| it.settled.is_none_or(|at| now < at)) else {
+            return Vec::new();
+        };
+        let blockers = state.calls.iter().filter(|it| it.blocks_move_from(&moved.old_parent));
+        blockers.map(|it| it.id).collect()
+    }
+
+    /// Waits until the `calls` from [`RenameLocks::move_blockers`] have ended.
+    pub(crate) async fn outwait(&self, calls: &[u64]) {
+        self.state.lock().calls.iter_mut().for_each(|it| it.is_awaited |= calls.contains(&it.id));
+        let is_running = |state: &LockState| state.calls.iter().any(|it| calls.contains(&it.id));
+        self.wait_for(|state| (!is_running(state)).then_some(())).await;
+    }
+
     async fn wait_for<T>(&self, attempt: impl Fn(&mut LockState) -> Option<T>) -> T {
         loop {
             let changed = self.has_changed.notified();
@@ -176,7 +242,7 @@ impl RenameLocks {
 impl LockState {
     fn new_lock(&mut self, intent: Intent, paths: Vec<Path>) -> Lock {
         self.last_id += 1;
-        Lock { id: self.last_id, intent, paths, vacated: None, filling: None }
+        Lock { id: self.last_id, intent, paths, vacated: None, filling: None, is_awaited: false }
     }
 }
 
@@ -185,6 +251,17 @@ impl Lock {
         let is_below = |path| self.paths.iter().any(|directory| is_at_or_below(path, directory));
         (call.intent >= self.intent && call.paths.iter().any(is_below))
             || call.paths.iter().any(|path| self.fills(path))
+    }
+
+    /// Returns whether the kernel holds a lock for this call that a move out of `parent` needs:
+    /// that of `parent`, or the mount's lock for renames between two directories.
+    fn blocks_move_from(&self, parent: &Path) -> bool {
+        // A change is locked at the directory of its entry, or at the entry with a slash.
+        let is_in_parent = |it: &Path| {
+            it == parent || (is_directory(it) && parent_directory(it).as_ref() == Some(parent))
+        };
+        let is_rename = matches!(&self.paths[..], [old, new] if old != new && is_directory(old));
+        self.intent == Intent::Change && (is_rename || self.paths.iter().any(is_in_parent))
     }
 
     fn fills(&self, path: &Path) -> bool {
@@ -228,7 +305,8 @@ impl LockGuard {
 impl Drop for LockGuard {
     fn drop(&mut self) {
         let mut state = self.locks.state.lock();
-        let has_waiters = !state.renames.is_empty();
+        let has_waiters = !state.renames.is_empty()
+            || state.calls.iter().any(|it| it.id == self.id && it.is_awaited);
         state.calls.retain(|it| it.id != self.id);
         state.renames.retain(|it| it.id != self.id);
         if has_waiters {
@@ -239,7 +317,10 @@ impl Drop for LockGuard {
 
 /// Returns whether `path` is the file or directory `top`, or is below its name.
 pub(crate) fn is_at_or_below(path: &Path, top: &Path) -> bool {
-    let is_directory = top.key.is_root() || top.key.as_str().ends_with('/');
     let rest = path.key.as_str().strip_prefix(top.key.as_str()).filter(|_| path.mount == top.mount);
-    rest.is_some_and(|it| is_directory || it.is_empty() || it.starts_with('/'))
+    rest.is_some_and(|it| is_directory(top) || it.is_empty() || it.starts_with('/'))
+}
+
+fn is_directory(path: &Path) -> bool {
+    path.key.is_root() || path.key.as_str().ends_with('/')
 }

@@ -4,6 +4,7 @@
 import contextlib
 import errno
 import itertools
+import json
 import os
 import shutil
 import subprocess
@@ -12,7 +13,7 @@ import time
 from io import FileIO
 
 import pytest
-from support.harness import FULL, KERNEL, contents, until
+from support.harness import FULL, KERNEL, call, contents, until
 from support.idle import until_idle
 from support.nodes import wait_for_registration
 
@@ -162,6 +163,26 @@ def test_a_directory_cannot_move_into_one_that_another_node_has_moved_into_it(cl
     with pytest.raises(OSError, match=os.strerror(errno.ENOTEMPTY)):
         os.rename("x", two / "b", src_dir_fd=inner)
     os.close(inner)
+
+
+@pytest.mark.parametrize(
+    ("change", "method", "path"),
+    [("mv from/f to/", "PUT", "/to/f"), ("rm running/f", "DELETE", "/running/f")],
+    ids=["rename", "removal in the old parent"],
+)
+def test_a_moved_directory_is_found_during_a_slow_change(cluster, proxy, change, method, path):
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    subprocess.run(["mkdir", "-p", "running/job", "done", "from", "to"], cwd=one, check=True)
+    for name in "running/job/result", "running/f", "from/f":
+        (one / name).write_bytes(b"x")
+    held = os.open(two / "running/job", os.O_RDONLY)
+    (one / "running/job").rename(one / "done/job")
+    proxy.faults({"match": {"method": method, "path_contains": path}, "action": {"delay": {"ms": 1_000}}})
+    with subprocess.Popen(change.split(), cwd=two) as slow:
+        until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
+        assert (two / "done/job/result").read_bytes() == b"x"
+    assert slow.returncode == 0 and os.path.samestat(os.fstat(held), (two / "done/job").stat())
+    os.close(held)
 
 
 def test_both_names_answer_during_a_slow_removal(cluster, proxy):

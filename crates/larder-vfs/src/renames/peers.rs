@@ -31,7 +31,7 @@ use super::{
     state::{CONCURRENCY, Renames},
 };
 use crate::{
-    inodes::Inode,
+    inodes::{Inode, parent_directory},
     rename_locks::{Intent, is_at_or_below},
 };
 
@@ -121,6 +121,7 @@ impl Renames {
         join_all(self.drafts_at(&step.from).iter().map(|it| self.switch_draft(it, step))).await;
         let readers = self.open_at(&step.from);
         if is_in_use {
+            self.record_move(step);
             let copies = stream::iter(readers).map(|it| self.copy_of(it.number, step));
             let copies: Vec<_> = copies.buffered(CONCURRENCY).collect().await;
             self.rebind_all(&names(step), &copies.into_iter().flatten().collect());
@@ -128,6 +129,16 @@ impl Renames {
             join_all(readers.iter().map(|it| self.switch_reader(it.number, step))).await;
         }
         self.locks.rename_locks_of_files().await;
+    }
+
+    /// Has lookups of the new name wait until the kernel can move the directory there.
+    fn record_move(&self, Rename { from, to, .. }: &Rename) {
+        if let Some(old_parent) = parent_directory(from)
+            && parent_directory(to).as_ref() != Some(&old_parent)
+        {
+            let number = self.names.inodes.number(&Inode::Directory(from.clone()));
+            self.names.rename_locks.record_move(number, old_parent);
+        }
     }
 
     async fn switch_reader(&self, number: u64, step: &Rename) -> Option<()> {
