@@ -8,7 +8,7 @@ use std::{fmt::Debug, pin::pin, sync::Arc};
 
 use larder_client::UploadScope;
 use larder_client::{Grant, ReadMedium};
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, page::SMALL_FILE_MAX};
 use larder_staging::{Draft, OpenMode};
 use rustix::fs::OFlags;
 
@@ -232,7 +232,12 @@ impl Vfs {
             }
         };
         let path = opening.stored.handle.path();
-        if !self.names.inodes.has_pages(number) || filesystem.is_writable(&path.mount) {
+        if opening.stored.handle.status().length > SMALL_FILE_MAX {
+            // After an earlier open, the kernel may serve all reads from its own cache.
+            if self.names.inodes.record_open(number) {
+                self.namespace.confirm_version(&opening.stored.handle).await?;
+            }
+        } else if !self.names.inodes.has_pages(number) || filesystem.is_writable(&path.mount) {
             self.handles.files.hold_if_small(&opening).await?;
         }
         let handle = request.id.number();

@@ -342,7 +342,9 @@ impl Vfs {
         let filesystem = &self.namespace.filesystem;
         let grant = current_grant();
         if found.length > SMALL_FILE_MAX {
-            return Ok((filesystem.open(&grant, path).await?, None));
+            let handle = filesystem.open(&grant, path).await?;
+            self.namespace.confirm_version(&handle).await?;
+            return Ok((handle, None));
         }
         let stream = filesystem.read(&grant, path, ReadOptions::default()).await?;
         let handle = filesystem.reopen(&grant, path, stream.head.status.clone())?;

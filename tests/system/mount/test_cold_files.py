@@ -80,6 +80,21 @@ def test_expired_metadata_costs_no_second_request(site):
     assert epoch(site, lake, ["train/020", "train/010"]) <= 3, "the directory may be looked up again"
 
 
+def test_a_file_that_was_replaced_since_its_lookup_is_read_without_an_extra_request(site):
+    old = {name: os.urandom(4 << 20) for name in ("large/replaced", "large/kept")}
+    for key, content in old.items():
+        site.put(key, content)
+    lake = site.node(settings='[[rules]]\npath = "/lake"\nprefetch = false\n').fuse / "lake"
+    assert [it.stat().st_size for it in os.scandir(lake / "large")] == [4 << 20] * 2
+    site.put("large/replaced", new := os.urandom(5 << 20))
+    # Metadata is trusted for a second.
+    time.sleep(1.1)
+    assert (lake / "large/replaced").read_bytes() == new
+    site.proxy.reset()
+    assert (lake / "large/kept").read_bytes() == old["large/kept"]
+    assert site.proxy.requests() == 1, site.proxy.stats()
+
+
 def test_a_program_that_only_stats_fetches_few_files(site):
     lake = site.node().fuse / "lake"
     assert {it.stat().st_mode for it in os.scandir(lake / "train")} == {0o100640}

@@ -192,6 +192,14 @@ impl Filesystem {
         self.opener.open(caller, path)
     }
 
+    /// Makes the first fetch of a file that was opened by its cached metadata, but whose data is
+    /// not cached. It is for a front end that can repeat an open, but not a read.
+    ///
+    /// Fails with `Stale` or `NotFound` if that shows that the version is gone.
+    pub async fn confirm_version(&self, handle: &FileHandle) -> Result<()> {
+        self.handles.confirm_version(handle, &self.tree.opens).await
+    }
+
     /// Opens the version `status`, which `caller` had open in a previous process. Never contacts
     /// the store. Must be called inside a Tokio runtime.
     ///

@@ -7,6 +7,7 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use larder_core::{
@@ -40,6 +41,8 @@ const WINDOWS_MAX: u64 = 256;
 pub struct FileHandle {
     pub(super) path: Path,
     pub(super) status: FileStatus,
+    /// The age of that metadata at the open. Zero if the caller chose the version.
+    pub(super) age: Duration,
     pub(super) content: FileContent,
     /// The last revision of the mount table at which `path` was seen to name this file.
     pub(super) mounts_revision: AtomicU64,
@@ -54,7 +57,7 @@ pub struct FileHandle {
     pub(super) access: AccessRecord,
     pub(super) account: Arc<UsageAccount>,
     pub(super) guard: Option<TransferGuard>,
-    /// Learns at the close whether files of this size are read entirely.
+    /// Learns at the close how large files are read.
     pub(super) lookups: Option<Arc<StatPredictor>>,
 }
 
@@ -70,6 +73,8 @@ pub(super) struct ReadHistory {
     repeated: Vec<ByteRange>,
     /// The bytes that this handle has read.
     own_bytes: u64,
+    /// How far it has read from the start of the file without a gap.
+    leading_bytes: u64,
     /// The bytes that all handles have read of this file, if they are being counted.
     pub(super) read_bytes: Option<Arc<AtomicU64>>,
 }
@@ -157,6 +162,9 @@ impl FileHandle {
         let mut reads = self.reads.lock();
         reads.strides.record(range);
         reads.own_bytes += range.length();
+        if (range.start..range.end).contains(&reads.leading_bytes) {
+            reads.leading_bytes = range.end;
+        }
         if let Some(counter) = &reads.read_bytes {
             counter.fetch_add(range.length(), Ordering::Relaxed);
         }
@@ -205,7 +213,8 @@ impl FileHandle {
 impl Drop for FileHandle {
     fn drop(&mut self) {
         if let Some(lookups) = &self.lookups {
-            lookups.record_close(self.status.length, self.reads.get_mut().own_bytes);
+            let reads = self.reads.get_mut();
+            lookups.record_close(self.status.length, reads.own_bytes, reads.leading_bytes);
         }
         self.report_repeated();
     }

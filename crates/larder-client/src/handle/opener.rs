@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Opens files: admits the caller and pins the current version.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use larder_core::{ContentId, FileContent, FileStatus, Path, Result, prefetch::StatPredictor};
 use larder_protocol::wire::{message::StatRequest, service::ReadService};
@@ -58,7 +61,9 @@ impl FileOpener {
         let reply = self.delegated.authorized_status((caller, &mut access), request).await?;
         access.record_version(&reply.status, reply.outcome);
         self.tree.record_open(path);
-        self.handle((caller, path), reply.status, access, guard)
+        let mut handle = self.handle((caller, path), reply.status, access, guard)?;
+        handle.age = reply.age;
+        Ok(handle)
     }
 
     /// Opens a known version, without asking the worker.
@@ -91,6 +96,7 @@ impl FileOpener {
                 length: status.length,
             },
             status,
+            age: Duration::ZERO,
             mounts_revision,
             runtime: runtime::Handle::current(),
             worker: Arc::clone(&self.worker),

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads through an open file: from cached windows if possible, otherwise from the worker.
 
-use std::{mem::take, pin::pin, sync::Arc};
+use std::{mem::take, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use larder_core::{
-    ByteRange, Clock, Error, Predictor, Result,
+    ByteRange, Clock, Error, ErrorKind, Predictor, Result,
+    prefetch::StatPredictor,
     request::{self, Wait},
 };
 use larder_protocol::wire::{
@@ -14,6 +15,7 @@ use larder_protocol::wire::{
     service::ReadService,
 };
 use larder_rights::AccessControl;
+use tokio::sync::oneshot;
 
 use super::file::FileHandle;
 use crate::{
@@ -29,6 +31,11 @@ use crate::{
     window::{self, WindowCache},
     worker_link::WorkerLink,
 };
+
+/// A version that the store has reported so recently needs no confirmation.
+const CONFIRMED_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long an open waits for its first fetch, which then continues in the background.
+const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 enum ChunkResult {
     Bytes(usize),
@@ -110,6 +117,41 @@ impl HandleReader {
         match self.try_fast_read(handle, range, into) {
             Some(usual) => self.read_from_worker(handle, range, ahead.unwrap_or(usual), into).await,
             None => Ok(into.len()),
+        }
+    }
+
+    /// Makes the first fetch of an uncached file before its first read, to learn whether the
+    /// version still exists. The reads then use that fetch. Does nothing if `predictor` expects
+    /// them to begin elsewhere.
+    ///
+    /// Fails with `Stale` or `NotFound` if the version is gone. The reads report any other error.
+    pub(crate) async fn confirm_version(
+        &self,
+        handle: &FileHandle,
+        predictor: &StatPredictor,
+    ) -> Result<()> {
+        let FileHandle { path, status, .. } = handle;
+        if handle.age <= CONFIRMED_AGE_MAX {
+            return Ok(());
+        }
+        let prefetcher = &self.prefetcher;
+        let end = predictor.predicted_prefix(status.length);
+        let is_worthwhile = (1..=prefetcher.window_max(Predictor::Lookup)).contains(&end)
+            && prefetcher.worker.cached_bytes(handle.content) == 0;
+        let admit = || prefetcher.scheduler.try_admit(Predictor::Lookup);
+        let Some(permit) = is_worthwhile.then(admit).flatten() else { return Ok(()) };
+        self.transfers.charge(handle.guard.as_ref(), path);
+        let load = prefetcher.load_range(Predictor::Lookup, path, status, ByteRange::new(0, end));
+        let (sender, loaded) = oneshot::channel();
+        permit.spawn(&handle.runtime, async move { _ = sender.send(load.await) });
+        let loaded = self.clock.timeout(CONFIRMATION_WAIT_MAX, loaded);
+        match request::waiting(Wait::Store, loaded).await {
+            Some(Ok(Err(error)))
+                if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) =>
+            {
+                Err(error)
+            }
+            _ => Ok(()),
         }
     }
 

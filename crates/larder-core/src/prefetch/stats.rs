@@ -9,15 +9,17 @@
 //! - A *HEAD* request is expected to stand alone until a client, such as Hadoop's, has read
 //!   several of the files that it asked for.
 //!
+//! It also predicts how a large file will be read, for an open that fetches ahead of the reads.
+//!
 //! Takes no lock. Warm reads and opens write no shared memory.
 
 use std::{
     ops::RangeInclusive,
-    sync::atomic::{AtomicBool, AtomicI8, AtomicU32, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicI8, AtomicU32, AtomicU64, Ordering::Relaxed},
 };
 
 use super::TAIL;
-use crate::{ByteRange, Path, RangeSpec, crc32c};
+use crate::{ByteRange, PAGE_SIZE, Path, RangeSpec, crc32c};
 
 /// The scores of lookups. No open is expected at the lowest, and one open restores the highest.
 const LOOKUP_SCORES: RangeInclusive<i8> = -8..=0;
@@ -49,6 +51,8 @@ pub struct StatPredictor {
     /// Whether the file between [`WHOLE_MAX`] and [`STREAMED_MAX`] that was closed last had been
     /// read entirely.
     reads_entirely: AtomicBool,
+    /// How much was read from the start of the file above [`WHOLE_MAX`] that was closed last.
+    leading_bytes: AtomicU64,
 }
 
 impl Default for StatPredictor {
@@ -60,6 +64,7 @@ impl Default for StatPredictor {
             unread_heads: (0..HEADS).map(|_| 0.into()).collect(),
             from_end: false.into(),
             reads_entirely: false.into(),
+            leading_bytes: PAGE_SIZE.into(),
         }
     }
 }
@@ -95,16 +100,31 @@ impl StatPredictor {
         }
     }
 
+    /// Returns how many leading bytes of a file its reader is expected to fetch anyway. That is
+    /// none while programs begin elsewhere in large files.
+    pub fn predicted_prefix(&self, length: u64) -> u64 {
+        if length <= WHOLE_MAX { length } else { length.min(self.leading_bytes.load(Relaxed)) }
+    }
+
     /// Returns whether [`Self::record_close`] learns from a file of this length.
     pub fn learns_from(length: u64) -> bool {
-        (WHOLE_MAX + 1..=STREAMED_MAX).contains(&length)
+        length > WHOLE_MAX
     }
 
     /// Records that a program has closed a file of `length` bytes, of which it has `read` so many.
-    pub fn record_close(&self, length: u64, read: u64) {
+    /// The first `leading` bytes were among them.
+    pub fn record_close(&self, length: u64, read: u64, leading: u64) {
         // The kernel reads a cached file without this process.
-        if read > 0 && self.reads_entirely.load(Relaxed) != (read >= length) {
-            self.reads_entirely.store(read >= length, Relaxed);
+        if read == 0 {
+            return;
+        }
+        let is_entire = read >= length;
+        if length <= STREAMED_MAX && self.reads_entirely.load(Relaxed) != is_entire {
+            self.reads_entirely.store(is_entire, Relaxed);
+        }
+        let leading = if is_entire { STREAMED_MAX } else { leading.min(STREAMED_MAX) };
+        if self.leading_bytes.load(Relaxed) != leading {
+            self.leading_bytes.store(leading, Relaxed);
         }
     }
 

@@ -160,6 +160,15 @@ impl Namespace {
         Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
     }
 
+    /// Fails with `Stale` or `NotFound` if the version of `handle` was gone before it was opened.
+    /// The kernel can repeat an open, but not a read.
+    pub(crate) async fn confirm_version(&self, handle: &FileHandle) -> Result<()> {
+        if self.is_immutable(handle.path()) {
+            return Ok(());
+        }
+        Box::pin(self.filesystem.confirm_version(handle)).await
+    }
+
     /// Returns whether a file never changes: by its mount's setting, or as a table's data file.
     pub(crate) fn is_immutable(&self, path: &Path) -> bool {
         self.filesystem.mount(&path.mount).is_ok_and(|mount| match mount.freshness {

@@ -93,6 +93,8 @@ struct InodeEntry {
     inserted: u32,
     /// Whether the kernel has read all of the file into its page cache.
     has_pages: bool,
+    /// Whether a large file has been opened for reading.
+    was_opened: bool,
     /// Whether it may have had a backing file, which may still be mapped.
     is_exposed: bool,
     /// Whether lookups avoid it although it has a name.
@@ -103,8 +105,18 @@ struct InodeEntry {
 
 impl InodeEntry {
     fn new(inode: Arc<Inode>, inserted: u32) -> Self {
-        let (slot, has_pages, is_exposed, is_hidden, state) = Default::default();
-        Self { slot, inode, lookups: 1, inserted, has_pages, is_exposed, is_hidden, state }
+        let (slot, has_pages, was_opened, is_exposed, is_hidden, state) = Default::default();
+        Self {
+            slot,
+            inode,
+            lookups: 1,
+            inserted,
+            has_pages,
+            was_opened,
+            is_exposed,
+            is_hidden,
+            state,
+        }
     }
 
     fn link(&self) -> Link {
@@ -334,6 +346,12 @@ impl InodeTable {
         if let Some(entry) = self.shard(number).get_mut(&number) {
             entry.has_pages = true;
         }
+    }
+
+    /// Records an open of the inode `number`, and returns whether it is the first.
+    pub(crate) fn record_open(&self, number: u64) -> bool {
+        let mut shard = self.shard(number);
+        shard.get_mut(&number).is_some_and(|it| !std::mem::replace(&mut it.was_opened, true))
     }
 
     pub(crate) fn is_exposed(&self, number: u64) -> bool {
