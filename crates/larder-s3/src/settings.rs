@@ -8,7 +8,7 @@ use std::{
 };
 
 use larder_client::rights::Issuer;
-use larder_staging::Uploads;
+use larder_multipart::Uploads;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::ServerConfig;
 

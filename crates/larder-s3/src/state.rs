@@ -9,7 +9,7 @@ use std::{
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal, rights::Issuer};
 use larder_core::{Error, ErrorKind, Freshness, MountName, Path, Random, metric::FrontEndLabels};
-use larder_staging::Uploads;
+use larder_multipart::Uploads;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::{

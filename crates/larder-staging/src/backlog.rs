@@ -13,12 +13,13 @@ use std::{
 
 use larder_client::waiting::{WaitingFile, WaitingReport, WaitingState, WaitingUpload};
 use larder_core::{MountName, UnixMillis};
+use larder_multipart::uploads_in;
 use parking_lot::RwLock;
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
 use crate::{
     drafts::Drafts, kept::list_kept, key_directories::staging_directories, staging::records_in,
-    uploads::uploads_in, write_back::left_names,
+    write_back::left_names,
 };
 
 /// Timeout for scanning the disk.

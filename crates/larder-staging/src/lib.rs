@@ -2,16 +2,14 @@
 //! Local staging for data that has not reached its store yet.
 //!
 //! Unlike the cache, this crate holds data that the store does not have: files written through the
-//! FUSE mount, and multipart upload parts for stores without multipart support. That data is in
-//! `STATE/staging` and `STATE/uploads`, and is bound to the store location that it was written for:
+//! FUSE mount. They are in `STATE/staging`, and bound to the store location they were written for:
 //! a mount name that is pointed elsewhere does not inherit it. The crate sits below the front ends,
 //! which translate requests and responses; this crate decides what may be uploaded.
 //!
-//! **Invariant**: only data that was closed, synced, completed or recalled by another node becomes
+//! **Invariant**: only data that was closed, synced or recalled by another node becomes
 //! an object. After a crash, all other data is kept aside and reported, and never replaces an
 //! object (`recover`).
 //!
-//! # Files written through the mount
 //! Stores accept only complete files, but programs write incrementally. So a file that is open for
 //! writing is a [`Draft`]: its data is staged on local disk from the first write, and uploaded as
 //! one new version on `fsync` and `close`. Until then, lookups on this mount return the draft, with
@@ -38,13 +36,8 @@
 //! A mount can outlive its process. [`mount_journal`] holds the state that the next process needs,
 //! and `adoption` records and restores drafts in it.
 //!
-//! # Multipart uploads
-//! For stores without multipart support, `uploads` keeps the parts until the client completes the
-//! upload. `upload_routing` finds the node that has the parts, and `upload_protocol` defines the
-//! requests to that node. `upload_lease` and `upload_completion` ensure that only one request at a
-//! time completes an upload.
-//!
-//! `backlog` reports what is staged and why, using each draft's `progress`.
+//! `backlog` reports what is staged and why, using each draft's `progress`. It includes the parts
+//! that [`larder_multipart`] holds.
 
 mod adoption;
 mod backing;
@@ -85,12 +78,7 @@ mod streaming;
 mod summary;
 mod unchanged;
 mod upload;
-mod upload_completion;
-mod upload_lease;
-mod upload_protocol;
-mod upload_routing;
 mod upload_target;
-mod uploads;
 mod write_back;
 mod writer;
 
@@ -118,10 +106,5 @@ pub use stat::StatFields;
 pub use streaming::RestoredTime;
 pub use summary::{DraftStage, DraftSummary};
 pub use upload::Uploaded;
-pub use upload_completion::{CompletionLease, LeaseOutcome};
-pub use upload_lease::CompletedUpload;
-pub use upload_protocol::{ListedUpload, UPLOADS_PAGE_MAX, UploadPeers, UploadQuery};
-pub use upload_routing::{PartWriter, UploadHandle, UploadState};
 pub use upload_target::{Creation, NewName};
-pub use uploads::{NewPart, Part, Upload, Uploads};
 pub use write_back::{NameChange, UploadTurn, is_marker, is_table_commit};

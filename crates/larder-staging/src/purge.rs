@@ -5,6 +5,7 @@
 use std::{fs, sync::atomic::Ordering};
 
 use larder_core::{Path, Result};
+use larder_multipart::uploads_in;
 
 use crate::{
     StagingBacklog,
@@ -12,7 +13,6 @@ use crate::{
     journal::renames_in,
     kept::{list_kept, sweep_kept_in},
     staging::{failed, label_of, labelled_in, records_in, remove},
-    uploads::uploads_in,
     write_back::{Losses, left_names},
 };
 

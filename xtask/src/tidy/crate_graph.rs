@@ -22,7 +22,8 @@ const ALLOWED: [(&str, &[&str]); 39] = [
     ("larder-replication", &["larder-core"]),
     ("larder-rights", &["larder-core", "larder-replication"]),
     ("larder-client", &["larder-core", "larder-protocol", "larder-rights"]),
-    ("larder-staging", &["larder-core", "larder-client"]),
+    ("larder-multipart", &["larder-core", "larder-client"]),
+    ("larder-staging", &["larder-core", "larder-client", "larder-multipart"]),
     (
         "larder-worker",
         &["larder-core", "larder-ufs", "larder-pages", "larder-meta", "larder-protocol"],
@@ -47,7 +48,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
         "larder-fuse",
         &["larder-core", "larder-client", "larder-staging", "larder-locks", "larder-vfs"],
     ),
-    ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),
+    ("larder-s3", &["larder-core", "larder-client", "larder-multipart"]),
     ("larder-alluxio", &["larder-core", "larder-ufs", "larder-pages"]),
     ("larder-settings", &["larder-core"]),
     (
@@ -149,6 +150,7 @@ const LIBRARIES: &[&str] = &[
     "larder-replication",
     "larder-rights",
     "larder-client",
+    "larder-multipart",
     "larder-staging",
     "larder-locks",
     "larder-vfs",

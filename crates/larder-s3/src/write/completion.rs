@@ -19,7 +19,7 @@ use larder_client::{
     write::{Precondition, WriteRequest},
 };
 use larder_core::{Error, ErrorKind, Path, TaskKind, Version, request::inherit};
-use larder_staging::{
+use larder_multipart::{
     CompletedUpload, CompletionLease, LeaseOutcome, UploadHandle, UploadState, Uploads,
 };
 use larder_xml::{DECLARATION, XmlWriter};

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Multipart uploads for stores that do not support them, such as a directory.
 //!
-//! Until an upload completes, its parts are staged ([`larder_staging`]) on the node that created
+//! Until an upload completes, its parts are staged ([`larder_multipart`]) on the node that created
 //! the upload. Any node can receive a request for the upload. The receiving node authorizes and
 //! verifies the request, and on completion writes the file.
 
@@ -14,7 +14,7 @@ use larder_client::{
     write::{ByteStream, Trailer},
 };
 use larder_core::{Attributes, Error, ErrorKind, Key, Path, Version};
-use larder_staging::{Part, UploadHandle, UploadState, Uploads};
+use larder_multipart::{Part, UploadHandle, UploadState, Uploads};
 use larder_xml::XmlWriter;
 use s3s::{
     Body, S3Request,

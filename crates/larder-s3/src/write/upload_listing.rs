@@ -3,7 +3,7 @@
 
 use larder_client::MountRecord;
 use larder_core::{Path, Result};
-use larder_staging::{ListedUpload, UPLOADS_PAGE_MAX, UploadHandle, UploadQuery, Uploads};
+use larder_multipart::{ListedUpload, UPLOADS_PAGE_MAX, UploadHandle, UploadQuery, Uploads};
 use larder_xml::XmlWriter;
 
 use super::multipart::{log_and_convert, upload_error};

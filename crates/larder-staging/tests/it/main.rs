@@ -7,7 +7,8 @@ use std::{fs, path::Path};
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt;
 use larder_client::waiting::{LISTED_MAX, WaitingReport, WaitingState};
-use larder_staging::{StagingBacklog, Uploads};
+use larder_multipart::Uploads;
+use larder_staging::StagingBacklog;
 
 /// Writes `files` below `root`, to simulate the state left by releases up to 0.1.
 fn write_files(root: &Path, files: &[(&str, &str)]) {

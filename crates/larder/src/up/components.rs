@@ -23,7 +23,7 @@ pub(crate) struct ServerComponents {
     pub(super) observer: Arc<StatsRecorder>,
     pub(super) endpoints: Arc<larder_s3::Endpoints>,
     pub(super) locks: Arc<larder_locks::LockService>,
-    pub(super) uploads: Arc<larder_staging::Uploads>,
+    pub(super) uploads: Arc<larder_multipart::Uploads>,
 }
 
 impl ServerComponents {

@@ -319,7 +319,7 @@ async fn open(
         adoption: Default::default(),
     });
     key_store.set_purge_target(Arc::clone(&purge_targets) as _);
-    let uploads = Arc::new(larder_staging::Uploads::open(state.path(UPLOADS)));
+    let uploads = Arc::new(larder_multipart::Uploads::open(state.path(UPLOADS)));
     let users = MountUsers {
         worker: Arc::clone(&worker),
         filesystem: Arc::clone(&filesystem),

@@ -12,9 +12,9 @@ use larder_client::Filesystem;
 use larder_cluster::{Cluster, DelegatedRoutes};
 use larder_core::{Error, Result};
 use larder_mounts::MountRegistry;
+use larder_multipart::{UploadPeers, Uploads};
 use larder_overview::{NodeView, OverviewPeers, StatsRecorder};
 use larder_protocol::member::WorkerId;
-use larder_staging::{UploadPeers, Uploads};
 
 /// Sends the requests of the overview and of uploads to other nodes.
 #[derive(Debug)]

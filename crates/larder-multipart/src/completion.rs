@@ -3,7 +3,7 @@
 //!
 //! The request acquires the lease, renews it while it writes the file, and reports the outcome. If
 //! another request holds the lease, this one waits for that request's outcome instead. The lease is
-//! granted by the upload's *owner*, the node that stores the parts (see `upload_lease`).
+//! granted by the upload's *owner*, the node that stores the parts (see `lease`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use larder_core::{Error, ErrorKind, Random, Result, TaskKind, Version};
 
 use crate::{
     CompletedUpload, UploadHandle, Uploads,
-    upload_lease::{LeaseHolder, LeaseReply, LeaseRequest},
+    lease::{LeaseHolder, LeaseReply, LeaseRequest},
 };
 
 /// How often a request that waits for another completion asks for its outcome.

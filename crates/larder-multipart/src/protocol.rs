@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     CompletedUpload, Part, Upload, Uploads,
-    upload_lease::{LeaseReply, LeaseRequest},
+    lease::{LeaseReply, LeaseRequest},
 };
 
 /// Maximum bytes of part data per message.

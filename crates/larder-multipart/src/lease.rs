@@ -7,7 +7,7 @@
 //! upload cannot be aborted while a lease is valid. An expired lease stays with its holder until
 //! another request takes it.
 //!
-//! This module grants leases on the owner. `upload_completion` acquires and holds them.
+//! This module grants leases on the owner. `completion` acquires and holds them.
 
 use std::{collections::HashMap, path::Path as Directory, time::Duration};
 
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::fs;
 
-use crate::{Upload, Uploads, upload_protocol::no_such_upload, uploads::uploads_in};
+use crate::{Upload, Uploads, protocol::no_such_upload, uploads::uploads_in};
 
 /// How long a lease lasts without renewal while its holder is still sending the file to the store.
 const LEASE_TERM: Duration = Duration::from_secs(10);

@@ -27,8 +27,7 @@ use tokio::{
 use tokio_util::io::ReaderStream;
 
 use crate::{
-    CompletedUpload, ListedUpload, UploadPeers, UploadQuery, upload_lease::LeaseTable,
-    upload_protocol::CHUNK_MAX,
+    CompletedUpload, ListedUpload, UploadPeers, UploadQuery, lease::LeaseTable, protocol::CHUNK_MAX,
 };
 
 /// Uploads that have been inactive for this long are removed at the next start.
@@ -209,7 +208,7 @@ impl Uploads {
 }
 
 /// Returns the uploads in `directory`, or none if it does not exist.
-pub(crate) fn uploads_in(directory: &Directory) -> Vec<Upload> {
+pub fn uploads_in(directory: &Directory) -> Vec<Upload> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| Upload::load(entry.path())).collect()
 }
@@ -298,7 +297,7 @@ impl Upload {
     }
 
     /// Blocking variant of [`Upload::parts`]. Returns no parts on error.
-    pub(crate) fn parts_blocking(&self) -> Vec<Part> {
+    pub fn parts_blocking(&self) -> Vec<Part> {
         parts_in(&self.directory).unwrap_or_default()
     }
 

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     CompletedUpload, ListedUpload, NewPart, Part, Upload, UploadPeers, UploadQuery, Uploads,
-    upload_lease::{LeaseReply, LeaseRequest},
-    upload_protocol::{
+    lease::{LeaseReply, LeaseRequest},
+    protocol::{
         CHUNK_MAX, LeaseAnswer, UploadMessage, UploadOperation, UploadSubject, call, no_such_upload,
     },
 };
