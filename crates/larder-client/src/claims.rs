@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The changes that need a claim on their names. `larder-locks` grants the claims.
+//! The changes that need a claim on their names. `larder-coordination` grants the claims.
 
 use larder_async_trait::async_trait;
 use larder_core::{Clock, Path, Result};

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The changes that a FUSE mount has acknowledged and the store still lacks. `larder-staging`
-//! queues those, `larder-locks` knows which other nodes have any, and `recall` waits for both.
+//! queues those, `larder-coordination` knows which other nodes have any, and `recall` waits for
+//! both.
 
 use std::{fmt::Debug, sync::Arc};
 

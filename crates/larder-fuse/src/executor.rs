@@ -31,12 +31,12 @@ use std::{
 };
 
 use larder_client::Filesystem;
+use larder_coordination::Blocking;
 use larder_core::{
     Error, ErrorKind, Result, TaskKind,
     background::InFlightCounter,
     request::{RequestTimer, Wait},
 };
-use larder_locks::Blocking;
 use larder_staging::Cancellation;
 use larder_vfs::{Refusal, Request, Vfs, with_cancellation};
 use parking_lot::Mutex;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, LockType, ReplyEmpty, ReplyLock, Request};
-use larder_locks::{Blocking, Lock, Span};
+use larder_coordination::{Blocking, Lock, Span};
 
 use crate::{arguments::request, executor::FuseOperation, reply::reply_empty, state::FuseServer};
 

@@ -3,8 +3,8 @@
 
 use std::{num::NonZeroU16, path::PathBuf, sync::Arc};
 
+use larder_coordination::LockService;
 use larder_core::{MachineSize, MountName, Owners};
-use larder_locks::LockService;
 use larder_vfs::WriteBackPolicy;
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use larder_coordination::HeldLock;
 use larder_core::{Error, Result, TaskKind, background::spawn_service_on};
-use larder_locks::HeldLock;
 use larder_staging::{
     Draft, OpenMode, Recovery,
     mount_journal::{Record, RecordKind, Records},

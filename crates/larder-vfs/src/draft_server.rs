@@ -17,8 +17,10 @@ use std::{
 
 use futures::future::join_all;
 use larder_async_trait::async_trait;
+use larder_coordination::{
+    DraftHost, DraftQuery, DraftRead, DraftReport, DraftTarget, Saving, StoreName,
+};
 use larder_core::{Path, TaskKind, unblock};
-use larder_locks::{DraftHost, DraftQuery, DraftRead, DraftReport, DraftTarget, Saving, StoreName};
 use larder_staging::{DataSource, Draft, DraftStage, Drafts};
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -8,8 +8,8 @@ use futures::{
     FutureExt,
     future::{join, join_all},
 };
+use larder_coordination::{Blocking, HeldLock, Lock, Span};
 use larder_core::{Error, Result, TaskKind, unblock};
-use larder_locks::{Blocking, HeldLock, Lock, Span};
 use larder_staging::{OpenMode, Succession};
 
 use crate::{

@@ -4,8 +4,8 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
+use larder_coordination::Saving;
 use larder_core::{Error, ErrorKind, FileStatus, Result};
-use larder_locks::Saving;
 use larder_staging::{DraftStage, DraftSummary};
 use rustix::fs::Access;
 

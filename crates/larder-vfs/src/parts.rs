@@ -4,8 +4,8 @@
 use std::{fmt::Debug, path::PathBuf, sync::Arc, time::SystemTime};
 
 use larder_client::Filesystem;
+use larder_coordination::LockService;
 use larder_core::{MountName, Owners, Result};
-use larder_locks::LockService;
 use larder_staging::{Drafts, Staging, mount_journal::MountJournal};
 use tokio::runtime;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use larder_async_trait::async_trait;
 use larder_client::{QueuePermit, QueuedUploads, UploadScope};
+use larder_coordination::QueueHost;
 use larder_core::{Path, Result};
-use larder_locks::QueueHost;
 
 use crate::{
     inodes::{Inode, parent_directory},

@@ -4,8 +4,8 @@
 
 use std::{collections::BTreeMap, os::unix::fs::FileExt, rc::Rc, sync::Arc, time::SystemTime};
 
+use larder_coordination::{Blocking, Lock, Span};
 use larder_core::{Error, ErrorKind, Result};
-use larder_locks::{Blocking, Lock, Span};
 use larder_vfs::{
     AttributeChanges, Entry, EntryName, InodeKind, Kernel as _, Opened, ROOT, ReadArgs, ReadSource,
     Request, Stat, Vfs, WriteArgs,

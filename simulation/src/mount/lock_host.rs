@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use larder_async_trait::async_trait;
+use larder_coordination::{Domain, LockHost, Roster, StoredObject};
 use larder_core::{Result, Version};
-use larder_locks::{Domain, LockHost, Roster, StoredObject};
 use larder_protocol::{
     member::{Presence, WorkerId},
     wire::peer::Peers,

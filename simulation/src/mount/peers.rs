@@ -9,8 +9,8 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_async_trait::async_trait;
 use larder_client::{Caller, Filesystem, ReadOptions};
+use larder_coordination::LockService;
 use larder_core::{Clock, Error, RangeSpec, Result};
-use larder_locks::LockService;
 use larder_protocol::{
     member::{Member, WorkerId},
     ring::{Ring, Slot},

@@ -18,10 +18,10 @@ use std::{
 
 use larder_async_trait::async_trait;
 use larder_client::{Filesystem, FilesystemParts, Grant, write::WriteRequest};
+use larder_coordination::LockService;
 use larder_core::{
     ByteSize, Clock, Error, MemoryBudget, Metrics, MountName, Random, Result, StoreKind,
 };
-use larder_locks::LockService;
 use larder_pages::{DirectoryOptions, PageStoreOptions};
 use larder_protocol::{mounts::MountRecord, wire::service::Services};
 use larder_staging::mount_journal::{MountJournal, Records};

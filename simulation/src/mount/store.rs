@@ -13,11 +13,11 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
 use larder_async_trait::async_trait;
+use larder_coordination::StoredObject;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, Version, fence,
 };
 use larder_doubles::MemoryStore;
-use larder_locks::StoredObject;
 use larder_ufs::{
     Condition, ListPage, ListRequest, ListStart, NewFile, PartInfo, ReadOutcome, UnderStorage,
     WritePrecondition,

@@ -9,8 +9,8 @@ use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
 use larder_client::{Change, move_lock::MoveGuard, rename::Rename};
+use larder_coordination::{DraftExchange, QueueExchange, StoreName};
 use larder_core::{ErrorKind, Path, Result, StoreKind};
-use larder_locks::{DraftExchange, QueueExchange, StoreName};
 
 use super::interface::Coordinator;
 use crate::{

@@ -5,8 +5,8 @@ use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
 use larder_client::{Change, move_lock::MoveGuard, rename::Rename};
+use larder_coordination::{DraftExchange, QueueExchange, StoreName};
 use larder_core::{Error, Path, Result};
-use larder_locks::{DraftExchange, QueueExchange, StoreName};
 
 /// Coordinates a mount with the other writers of its stores.
 #[async_trait]

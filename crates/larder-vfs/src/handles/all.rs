@@ -3,8 +3,8 @@
 
 use std::{fmt::Debug, sync::Arc};
 
+use larder_coordination::Lock;
 use larder_core::Result;
-use larder_locks::Lock;
 use larder_staging::{DataSource, Draft, OpenMode};
 
 use super::{

@@ -5,8 +5,8 @@
 //! mount journal treat it like a stored version, and it can become one while programs have it open.
 //! Its version names the draft and the node that has it.
 
+use larder_coordination::PeerDraft;
 use larder_core::{FileStatus, Version};
-use larder_locks::PeerDraft;
 
 const PREFIX: &str = "larder-draft:";
 

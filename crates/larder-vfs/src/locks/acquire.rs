@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use larder_coordination::{Blocking, HeldLock, Lock};
 use larder_core::Result;
-use larder_locks::{Blocking, HeldLock, Lock};
 use larder_staging::Succession;
 
 use super::file_locks::FileLocks;

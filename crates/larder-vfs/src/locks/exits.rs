@@ -10,8 +10,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use larder_coordination::{HeldLock, Lock, Span};
 use larder_core::{TaskKind, background::standby};
-use larder_locks::{HeldLock, Lock, Span};
 use larder_staging::OpenMode;
 
 use super::{file_locks::FileLocks, owner::LockOwner};

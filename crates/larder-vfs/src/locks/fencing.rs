@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
+use larder_coordination::{HeldLock, Lock, Session};
 use larder_core::Result;
-use larder_locks::{HeldLock, Lock, Session};
 use larder_staging::{Draft, OpenMode};
 use parking_lot::Mutex;
 

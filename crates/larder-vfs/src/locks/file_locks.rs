@@ -4,8 +4,8 @@
 use std::{collections::HashSet, fmt::Debug, sync::Arc};
 
 use larder_client::{Caller, message::StatRequest};
+use larder_coordination::{Lock, LockService, MountLocks};
 use larder_core::{Path, Result, optional};
-use larder_locks::{Lock, LockService, MountLocks};
 use parking_lot::Mutex;
 
 use super::owner::LockOwner;

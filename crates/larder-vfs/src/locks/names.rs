@@ -7,8 +7,8 @@
 
 use std::{collections::BTreeMap, future::ready, iter::successors, sync::Arc};
 
+use larder_coordination::{Blocking, Domain, HeldLock, Lock, LockTarget, MountId, Session, Span};
 use larder_core::{Error, FileId, Key, Path, Result};
-use larder_locks::{Blocking, Domain, HeldLock, Lock, LockTarget, MountId, Session, Span};
 
 use super::file_locks::FileLocks;
 use crate::{

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Identifies the process that owns fcntl(2) locks.
 
-use larder_locks::Lock;
+use larder_coordination::Lock;
 
 /// The kernel's id of a descriptor table, which it reuses, and the process that has that table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -2,7 +2,7 @@
 //! Describes the locks of a mount for `larder locks`.
 
 use larder_client::lock_report::LockReport;
-use larder_locks::{Lock, ProgramLocks, Span};
+use larder_coordination::{Lock, ProgramLocks, Span};
 
 use super::file_locks::FileLocks;
 

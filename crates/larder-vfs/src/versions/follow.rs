@@ -22,10 +22,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use larder_client::{Caller, message::StatRequest};
+use larder_coordination::{Lock, Span};
 use larder_core::{
     Error, ErrorKind, FileStatus, Path, Result, TaskKind, identity, optional, unblock,
 };
-use larder_locks::{Lock, Span};
 use larder_staging::{Draft, Succession};
 
 use super::state::Versions;

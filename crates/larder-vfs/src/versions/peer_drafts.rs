@@ -17,8 +17,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use larder_client::{Caller, message::StatRequest};
+use larder_coordination::{DraftQuery, DraftRead, DraftTarget, PeerDraft, Saving};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result, RetryPolicy, TaskKind, optional};
-use larder_locks::{DraftQuery, DraftRead, DraftTarget, PeerDraft, Saving};
 use larder_staging::{DraftStage, Lineage, Succession};
 
 use super::state::Versions;

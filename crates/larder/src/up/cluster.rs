@@ -11,8 +11,8 @@ use std::{
 use larder_cluster::{
     Cluster, ClusterKey, ClusterSettings, LocalServices, MountPeers, NodeInfo, PeerFrontEnd,
 };
+use larder_coordination::QueueExchange;
 use larder_core::{Clock, Error, Random, Result, StoreKind};
-use larder_locks::QueueExchange;
 use larder_protocol::member::{Member, WorkerId};
 use tokio::task::JoinSet;
 

@@ -22,7 +22,7 @@ pub(crate) struct ServerComponents {
     pub(super) purge_targets: Arc<super::purge_targets::PurgeTargets>,
     pub(super) observer: Arc<StatsRecorder>,
     pub(super) endpoints: Arc<larder_s3::Endpoints>,
-    pub(super) locks: Arc<larder_locks::LockService>,
+    pub(super) locks: Arc<larder_coordination::LockService>,
     pub(super) uploads: Arc<larder_multipart::Uploads>,
 }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Gives `larder-locks` its stores and peers. The register bypasses all caches.
+//! Gives `larder-coordination` its stores and peers. The register bypasses all caches.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,11 +14,11 @@ use larder_client::{
     ConditionalWrite, Filesystem, MountRecord, Presence, WriteCondition, WriteMethod,
 };
 use larder_cluster::{Cluster, ClusterKey};
+use larder_coordination::{Domain, LockHost, LockService, Roster, StoredObject};
 use larder_core::{
     Cause, Error, ErrorKind, Key, Random, RangeSpec, Result, RetryPolicy, StoreKind, Version,
     path::SNAPSHOTS,
 };
-use larder_locks::{Domain, LockHost, LockService, Roster, StoredObject};
 use larder_protocol::{member::WorkerId, wire::peer::Peers};
 use larder_ufs::{
     Condition, ReadOutcome,

@@ -325,7 +325,7 @@ async fn open(
         filesystem: Arc::clone(&filesystem),
         work: Arc::clone(&purge_targets) as _,
     };
-    let locks = Arc::<larder_locks::LockService>::default();
+    let locks = Arc::<larder_coordination::LockService>::default();
     filesystem.set_claims(&(Arc::clone(&locks) as _));
     Ok(ServerComponents {
         mounts: MountRegistry::new(initial, users, &replicator),

@@ -26,7 +26,7 @@ pub(super) struct PeerRouteServer {
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) stats: Arc<StatsRecorder>,
     pub(super) uploads: Arc<Uploads>,
-    pub(super) locks: Arc<larder_locks::LockService>,
+    pub(super) locks: Arc<larder_coordination::LockService>,
     pub(super) mounts: Arc<MountRegistry>,
 }
 

@@ -3,8 +3,8 @@
 
 use std::{rc::Rc, time::Duration};
 
+use larder_coordination::Blocking;
 use larder_core::{ErrorKind, Result, crc32c};
-use larder_locks::Blocking;
 use larder_vfs::InodeKind;
 use rustix::fs::OFlags;
 

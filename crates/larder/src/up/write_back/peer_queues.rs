@@ -5,8 +5,8 @@
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use larder_atomic_file::{AtomicFile, Durability, remove_if_exists};
+use larder_coordination::QueueExchange;
 use larder_core::{Clock, background::spawn_service, unblock};
-use larder_locks::QueueExchange;
 
 use crate::state::StateDirectory;
 

@@ -14,7 +14,8 @@ use larder_staging::{
     mount_journal::{JournalField, MountJournal, RecordKind, Slot},
 };
 
-use crate::{protocol::Name, span::Span};
+use super::span::Span;
+use crate::protocol::Name;
 
 /// Maximum number of locks of one session. All of them must fit in one report.
 const LOCKS_MAX: usize = 50_000;

@@ -21,16 +21,18 @@ use larder_core::{
 use larder_staging::mount_journal::{MountJournal, Record};
 use parking_lot::Mutex;
 
-use crate::{
-    Span,
-    protocol::{ClaimRequest, Domain, LockHost, LockTarget, Member, MountId, Name},
+use super::{
     register::{Membership, Standing, is_immutable},
     register_format::PLACEHOLDER,
     retirement::retire_before_exit,
-    service::LockService,
     session::{DOMAIN_RECORD, DOUBT_MAX, Session, pause},
     survey::Survey,
     table::Lock,
+};
+use crate::{
+    Span,
+    protocol::{ClaimRequest, Domain, LockHost, LockTarget, Member, MountId, Name},
+    service::LockService,
 };
 
 /// The id of the session whose locks are not shared.
@@ -102,7 +104,7 @@ impl MountLocks {
             }
             self.sessions.lock().push(self.start(Arc::clone(&session)));
             if let Some(membership) = &session.membership {
-                let mut roots = self.service.roots.lock();
+                let mut roots = self.service.node.roots.lock();
                 roots.learn(&membership.domain.root).begin_use(membership.own.node);
                 // Another node may rely on an answer that lacked these locks.
                 if roots.has_reported_on(&membership.domain.root) {
@@ -203,7 +205,7 @@ impl MountLocks {
         match self.find_session(survey, target).await {
             Err(error) if error.kind() == ErrorKind::Denied => {
                 tracing::info!(%error, root, "keeping locks in a register further in");
-                self.service.roots.lock().learn(root);
+                self.service.node.roots.lock().learn(root);
                 Err(Error::unavailable(error.message()))
             }
             decided => decided,
@@ -216,7 +218,7 @@ impl MountLocks {
         denied: &Domain,
         target: &'a LockTarget,
     ) -> Result<Option<&'a str>> {
-        if self.service.roots.lock().count() >= ROOTS_MAX {
+        if self.service.node.roots.lock().count() >= ROOTS_MAX {
             return Ok(None);
         }
         for directory in target.directories_below(denied) {
@@ -234,7 +236,7 @@ impl MountLocks {
         self.confirm_domain(survey, &domain, target).await?;
         if !self.sessions.lock().iter().any(|it| is_running(it, Some(&domain))) {
             self.check_store(&domain, host).await?;
-            self.service.roots.lock().learn(&domain.root).begin_use(host.node());
+            self.service.node.roots.lock().learn(&domain.root).begin_use(host.node());
             self.confirm_domain(survey, &domain, target).await?;
         }
         survey.search_store(&domain, target).await?;
@@ -256,7 +258,7 @@ impl MountLocks {
     async fn is_unusable_after(&self, membership: &Membership, error: &Error) -> bool {
         let nodes = membership.members().into_iter().map(|it| it.node);
         let others = nodes.filter(|it| *it != membership.own.node);
-        self.service.roots.lock().learn(&membership.domain.root).facts.users.extend(others);
+        self.service.node.roots.lock().learn(&membership.domain.root).facts.users.extend(others);
         let is_unusable = is_immutable(error) && !membership.has_live_session().await;
         if is_unusable {
             self.record_obstacle(&membership.domain, IMMUTABLE);
@@ -289,7 +291,7 @@ impl MountLocks {
     }
 
     fn domain_of(&self, target: &LockTarget) -> Domain {
-        self.service.roots.lock().domain_of(target)
+        self.service.node.roots.lock().domain_of(target)
     }
 
     fn running_or_new(&self, id: u64, domain: Option<Domain>) -> Arc<Session> {
@@ -442,7 +444,7 @@ impl MountLocks {
 
     fn start(&self, session: Arc<Session>) -> Arc<Session> {
         if let Some(membership) = session.membership.clone() {
-            self.service.add(&session);
+            self.service.node.add(&session);
             spawn_service(Arc::clone(&session).run(membership));
         }
         session

@@ -19,13 +19,13 @@ use larder_staging::mount_journal::{JournalField, MountJournal, RecordKind, Slot
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{
+use super::{
     arbiter::Arbiter,
-    protocol::{Answer, ClaimRequest, Domain, Message, Name, Reply},
     register::Membership,
     span::Span,
     table::{Lock, LockTable, PendingRequest, cut},
 };
+use crate::protocol::{Answer, ClaimRequest, Domain, Message, Name, Reply};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The age at which a lease is renewed: in the background, and before a change begins under it.

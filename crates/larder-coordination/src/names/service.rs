@@ -29,8 +29,8 @@ use super::{
     table::{Lease, NameTable},
 };
 use crate::{
+    file_locks::session::{DOUBT_MAX, pause},
     protocol::{Domain, LockHost, decode, encode},
-    session::{DOUBT_MAX, pause},
 };
 
 /// How long a change waits for another.

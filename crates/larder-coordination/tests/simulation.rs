@@ -18,12 +18,12 @@ use std::{
 use bytes::Bytes;
 use larder_async_trait::async_trait;
 use larder_client::Presence;
-use larder_core::{
-    Clock, Error, Fence, MountName, Random, Result, UnixMillis, Version, fence::REQUEST_DEADLINE,
-};
-use larder_locks::{
+use larder_coordination::{
     Blocking, Domain, HeldLock, Lock, LockHost, LockService, LockTarget, MountId, MountLocks,
     Roster, Session, Span, StoredObject,
+};
+use larder_core::{
+    Clock, Error, Fence, MountName, Random, Result, UnixMillis, Version, fence::REQUEST_DEADLINE,
 };
 use larder_staging::mount_journal::{MountJournal, RecordKind};
 use parking_lot::Mutex;

@@ -16,12 +16,12 @@ use futures::future::join_all;
 use larder_core::{Error, Result};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::{
+use super::{
     notices::{Notice, Notices},
-    protocol::{ClaimRequest, Member, Message, Name},
     register::Membership,
     span::Span,
 };
+use crate::protocol::{ClaimRequest, Member, Message, Name};
 
 /// After this many more files than were reported, the arbiter starts over.
 const NEW_FILES_MAX: usize = 100_000;

@@ -13,18 +13,20 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::join_all;
 use larder_core::{Error, Result, TaskKind};
 
+use super::{
+    node::NodeLocks,
+    register::is_in_use,
+    roots::{Blocker, is_above},
+};
 use crate::{
     environment::Environment,
     protocol::{Domain, KnownRoots, LockTarget, Name, NodeMessage, SurveyReply},
-    register::is_in_use,
-    roots::{Blocker, is_above},
-    service::LockService,
 };
 
 /// The surveys of a node that is part of a cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Survey {
-    pub(crate) service: Arc<LockService>,
+    pub(crate) node: Arc<NodeLocks>,
     pub(crate) environment: Arc<Environment>,
 }
 
@@ -39,7 +41,7 @@ impl Survey {
         names: &[Name],
     ) -> Result<Option<u64>> {
         let Environment { host, clock, .. } = &*self.environment;
-        let roots = &self.service.roots;
+        let roots = &self.node.roots;
         if roots.lock().learn(root).is_settled() {
             return Ok(None);
         }
@@ -63,7 +65,7 @@ impl Survey {
 
     /// Looks in the store for the roots between `domain` and `target` that silent nodes use.
     pub(crate) async fn search_store(&self, domain: &Domain, target: &LockTarget) -> Result<()> {
-        let roots = &self.service.roots;
+        let roots = &self.node.roots;
         for directory in target.directories_below(domain) {
             if !roots.lock().learn(&domain.root).needs_search(directory) {
                 continue;
@@ -87,7 +89,7 @@ impl Survey {
         own_session: u64,
     ) -> Result<bool> {
         let host = &self.environment.host;
-        let users = self.service.roots.lock().learn(root).facts.users.clone();
+        let users = self.node.roots.lock().learn(root).facts.users.clone();
         let mut nodes = host.roster().nodes;
         nodes.push(host.node());
         nodes.retain(|it| users.contains(it));
@@ -115,7 +117,7 @@ impl Survey {
 
     /// See [`NodeMessage::Locked`].
     pub(crate) fn locked_at(&self, root: &str, except_session: u64) -> Option<BTreeSet<Name>> {
-        let sessions = self.service.sessions(|it| it == root);
+        let sessions = self.node.sessions(|it| it == root);
         let others = sessions.iter().filter(|it| it.id != except_session && !it.has_ended());
         (!self.environment.has_just_restarted())
             .then(|| others.flat_map(|it| it.locked_names()).collect())
@@ -123,7 +125,7 @@ impl Survey {
 
     /// See [`NodeMessage::Survey`].
     pub(crate) fn answer(&self, root: &str, known: KnownRoots) -> SurveyReply {
-        self.service.roots.lock().merge(known);
+        self.node.roots.lock().merge(known);
         SurveyReply { locked: self.locked_above(root), known: self.known_around(root) }
     }
 
@@ -136,7 +138,7 @@ impl Survey {
         let calls = nodes.into_iter().map(|node| async move {
             let reply = self.environment.call_node(node, message).await;
             let SurveyReply { known, locked } = reply.unwrap_or_default();
-            let mut roots = self.service.roots.lock();
+            let mut roots = self.node.roots.lock();
             roots.merge(known);
             roots.learn(root).record(node, locked, self.environment.clock.since_boot());
         });
@@ -145,12 +147,12 @@ impl Survey {
 
     /// Returns what this node knows of the roots that overlap `root`.
     fn known_around(&self, root: &str) -> KnownRoots {
-        let overlapping = self.service.roots.lock().overlapping(root);
+        let overlapping = self.node.roots.lock().overlapping(root);
         let mut known = KnownRoots::new();
         for uri in &overlapping {
             let is_inner = overlapping.iter().any(|outer| is_above(outer, uri));
             let is_clear = is_inner && self.locked_above(uri).is_some_and(|it| it.is_empty());
-            let mut roots = self.service.roots.lock();
+            let mut roots = self.node.roots.lock();
             let facts = &mut roots.learn(uri).facts;
             facts.cleared.extend(is_clear.then(|| self.environment.host.node()));
             known.insert(uri.clone(), facts.clone());
@@ -163,9 +165,9 @@ impl Survey {
         if self.environment.has_just_restarted() {
             return None;
         }
-        self.service.roots.lock().learn(root).has_reported = true;
+        self.node.roots.lock().learn(root).has_reported = true;
         let mut names = BTreeSet::new();
-        for session in self.service.sessions(|outer| is_above(outer, root)) {
+        for session in self.node.sessions(|outer| is_above(outer, root)) {
             names.extend(session.locked_names());
         }
         Some(names)

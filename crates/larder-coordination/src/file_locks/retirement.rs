@@ -9,39 +9,25 @@
 //! A new register waits 21 seconds for a member that is away. So a register stays until all members
 //! respond, unless this node is the last one to stop.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
 use larder_client::Presence;
 use larder_core::{Fence, Result, background::spawn_service, fence};
-use parking_lot::Mutex;
 
-use crate::{
-    environment::Environment,
+use super::{
     notices::Notices,
-    protocol::{Domain, NodeMessage, StoredObject, encode},
     register::{LEASE, STORE_TIMEOUT, read},
     register_format::Register,
+};
+use crate::{
+    environment::Environment,
+    protocol::{Domain, NodeMessage, StoredObject, encode},
 };
 
 /// The pause between two attempts, and between two looks at the members.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: u32 = 10;
-
-/// The removals of registers by one node.
-#[derive(Debug, Default)]
-pub(crate) struct Retirements {
-    /// The roots whose register awaits its removal, or can't be removed by this node.
-    pending: Mutex<BTreeSet<String>>,
-    /// Held for as long as a removal may take effect.
-    turn: tokio::sync::Mutex<()>,
-}
-
-impl Retirements {
-    pub(crate) fn is_removing(&self) -> bool {
-        self.turn.try_lock().is_err()
-    }
-}
 
 /// Removes the register of `domain` once all members respond, if it is still empty then.
 pub(crate) fn retire_soon(environment: &Arc<Environment>, domain: &Domain) {

@@ -3,7 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{footprint::Footprint, notices::Notices, protocol::Member};
+use super::{footprint::Footprint, notices::Notices};
+use crate::protocol::Member;
 
 /// Stands for the sessions of a deleted register. It is stored as a suspected session.
 pub(crate) const PLACEHOLDER: Member = Member { session: 0, node: 0 };

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The sessions of a node, and the reasons why some of its locks fail.
+//! Connects a node's locks, claims and queues to its cluster, and says why some locks fail.
 
 use std::{
     collections::BTreeMap,
@@ -21,12 +21,10 @@ use parking_lot::Mutex;
 use crate::{
     drafts::DraftExchange,
     environment::Environment,
+    file_locks::{node::NodeLocks, session::Session, survey::Survey},
     names::{Members, NameService},
     protocol::{Envelope, LockHost, Message, NodeMessage, Reply, decode, encode},
     queues::QueueExchange,
-    roots::Roots,
-    session::Session,
-    survey::Survey,
 };
 
 /// How many locks of one node are listed. They must fit in one message.
@@ -42,8 +40,7 @@ pub trait ProgramLocks: Debug + Send + Sync {
 #[derive(Debug, Default)]
 pub struct LockService {
     pub(crate) environment: OnceLock<Arc<Environment>>,
-    pub(crate) roots: Mutex<Roots>,
-    sessions: Mutex<BTreeMap<u64, Weak<Session>>>,
+    pub(crate) node: Arc<NodeLocks>,
     warnings: Mutex<BTreeMap<String, String>>,
     /// The names of the mounts whose locks the user has made local.
     local_mounts: OnceLock<Vec<String>>,
@@ -175,7 +172,7 @@ impl LockService {
     }
 
     async fn deliver(&self, session: u64, message: Message) -> Option<Reply> {
-        let session = self.sessions.lock().get(&session)?.upgrade()?;
+        let session = self.node.session(session)?;
         // The sender may give up, but a recovery or an eviction should get on.
         TaskKind::Request.spawn(async move { session.serve(message).await }).await.ok()?
     }
@@ -196,23 +193,10 @@ impl LockService {
         }
     }
 
-    pub(crate) fn add(&self, session: &Arc<Session>) {
-        let mut sessions = self.sessions.lock();
-        sessions.retain(|_, it| it.strong_count() > 0);
-        sessions.insert(session.id, Arc::downgrade(session));
-    }
-
     /// Returns `None` if the node is not part of a cluster.
-    pub(crate) fn survey(self: &Arc<Self>) -> Option<Survey> {
+    pub(crate) fn survey(&self) -> Option<Survey> {
         let environment = Arc::clone(self.environment.get()?);
-        Some(Survey { service: Arc::clone(self), environment })
-    }
-
-    /// Returns the sessions whose root `selects` accepts.
-    pub(crate) fn sessions(&self, selects: impl Fn(&str) -> bool) -> Vec<Arc<Session>> {
-        let mut all: Vec<_> = self.sessions.lock().values().filter_map(Weak::upgrade).collect();
-        all.retain(|session| session.domain().is_some_and(|it| selects(&it.root)));
-        all
+        Some(Survey { node: Arc::clone(&self.node), environment })
     }
 
     /// See [`NodeMessage::RollCall`].
@@ -227,7 +211,7 @@ impl LockService {
         if self.environment.get().is_some_and(|it| it.retirements.is_removing()) {
             return false;
         }
-        let sessions = self.sessions(|it| it == root);
+        let sessions = self.node.sessions(|it| it == root);
         let answers =
             join_all(sessions.into_iter().map(|it| TaskKind::Request.spawn(answer(it)))).await;
         answers.iter().all(|it| matches!(it, Ok(true)))

@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The host, clock and randomness of a node, and its messages to other nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use larder_core::{Clock, Error, Random, Result, fence};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    notices::{Behind, HeededNotices, Notice},
+    file_locks::notices::{Behind, HeededNotices, Notice},
     protocol::{Envelope, LockHost, Member, Message, NodeMessage, Reply, decode, encode},
-    retirement::Retirements,
 };
 
 /// The timeout of a message. That of a claim is longer, because its arbiter sends others.
@@ -29,6 +28,21 @@ pub(crate) struct Environment {
     restarted: Option<Duration>,
     heeded: Mutex<HeededNotices>,
     pub(crate) retirements: Retirements,
+}
+
+/// The removals of registers by one node.
+#[derive(Debug, Default)]
+pub(crate) struct Retirements {
+    /// The roots whose register awaits its removal, or can't be removed by this node.
+    pub(crate) pending: Mutex<BTreeSet<String>>,
+    /// Held for as long as a removal may take effect.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+}
+
+impl Retirements {
+    pub(crate) fn is_removing(&self) -> bool {
+        self.turn.try_lock().is_err()
+    }
 }
 
 impl Environment {

@@ -18,17 +18,19 @@ use futures::future::{Either, join_all};
 use larder_core::{Error, ErrorKind, Fence, Result, TaskKind, Version, fence};
 use parking_lot::Mutex;
 
-use crate::{
-    environment::Environment,
+use super::{
     footprint::Footprint,
     notices::{Behind, Notice},
+    register_format::{PLACEHOLDER, Register, Registration},
+    retirement::retire_soon,
+    span::Span,
+};
+use crate::{
+    environment::Environment,
     protocol::{
         Answer, ClaimRequest, Domain, LockTarget, Member, Message, NodeMessage, Roster,
         StoredObject, decode, encode,
     },
-    register_format::{PLACEHOLDER, Register, Registration},
-    retirement::retire_soon,
-    span::Span,
 };
 
 pub(crate) const LEASE: Duration = Duration::from_secs(10);

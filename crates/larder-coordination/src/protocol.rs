@@ -13,7 +13,7 @@ use larder_core::{Error, MountName, Path, Result, Version};
 use larder_staging::journal_field;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{
+use crate::file_locks::{
     notices::{Behind, Notice},
     span::Span,
 };

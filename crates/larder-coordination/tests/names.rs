@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use larder_async_trait::async_trait;
 use larder_client::{Change, ClaimOrder, MountRecord, NameClaims, Presence, move_lock::MoveGuard};
+use larder_coordination::{Domain, LockHost, LockService, Roster, StoredObject};
 use larder_core::{Clock, Error, ErrorKind, Fence, Path, Random, Result, UnixMillis, Version};
-use larder_locks::{Domain, LockHost, LockService, Roster, StoredObject};
 use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Handle, Runtime},
