@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use larder_core::Lease;
+use larder_core::MemoryLease;
 use parking_lot::Mutex;
 
 /// Size of a large buffer, suited to a single socket write.
@@ -43,7 +43,7 @@ pub(crate) struct Buffer {
     bytes: Option<Box<[u8]>>,
     length: usize,
     pool: Arc<Pool>,
-    lease: Lease,
+    lease: MemoryLease,
 }
 
 impl BufferPool {
@@ -60,7 +60,7 @@ impl BufferPool {
     }
 
     /// Returns a buffer of `length` bytes (at most [`BUFFER_SIZE`]) with unspecified contents.
-    pub(crate) fn take(&self, length: usize, lease: Lease) -> Buffer {
+    pub(crate) fn take(&self, length: usize, lease: MemoryLease) -> Buffer {
         assert!(length <= BUFFER_SIZE, "requested length exceeds the buffer size");
         let size = Self::size_for(length);
         let idle = self.0.idle.lock().stack(size).pop();

@@ -3,7 +3,7 @@
 
 use larder_async_trait::async_trait;
 use larder_core::{Clock, Path, Result};
-use larder_protocol::{mounts::MountRecord, wire::move_lock::MoveGuard};
+use larder_protocol::{mounts::MountRecord, wire::move_lock::NameGuard};
 
 use crate::PeerQueues;
 
@@ -115,5 +115,5 @@ pub trait NameClaims: PeerQueues {
         order: ClaimOrder,
         mounts: &[MountRecord],
         clock: &Clock,
-    ) -> Result<MoveGuard>;
+    ) -> Result<NameGuard>;
 }

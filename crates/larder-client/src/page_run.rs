@@ -13,7 +13,7 @@ use std::{
 };
 
 use larder_core::{
-    ByteRange, Extent, Lease, MemoryBudget, PAGE_SIZE, PageIndex,
+    ByteRange, Extent, MemoryBudget, MemoryLease, PAGE_SIZE, PageIndex,
     checksum::{BLOCK_SIZE, BlockChecksums, crc32c_of_parts},
     crc32c,
     page::{self, EXTENT_PAGES},
@@ -35,7 +35,7 @@ const OVERHEAD: usize = 512;
 #[derive(Debug)]
 pub(crate) struct BlockChecksumTable {
     pages: Box<[OnceLock<BlockChecksums>]>,
-    _lease: Lease,
+    _lease: MemoryLease,
 }
 
 impl BlockChecksumTable {

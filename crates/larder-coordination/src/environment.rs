@@ -12,9 +12,9 @@ use crate::{
     protocol::{Envelope, LockHost, Member, Message, NodeMessage, Reply, decode, encode},
 };
 
-/// The timeout of a message. That of a claim is longer, because its arbiter sends others.
+/// The timeout of a message. That of a token is longer, because its arbiter sends others.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long after a restart a request of the previous process may still take effect.
 const RESTART_DOUBT: Duration = Duration::from_secs(fence::REQUEST_DEADLINE.as_secs() + 1);
 
@@ -81,7 +81,7 @@ impl Environment {
 
     /// Sends a message to a session.
     pub(crate) async fn call(&self, to: Member, message: Message) -> Result<Reply> {
-        let limit = if matches!(message, Message::Claim(_)) { CLAIM_TIMEOUT } else { CALL_TIMEOUT };
+        let limit = if matches!(message, Message::Token(_)) { TOKEN_TIMEOUT } else { CALL_TIMEOUT };
         let envelope = Envelope::ToSession { session: to.session, message };
         let reply = self.clock.within(limit, self.host.call(to.node, encode(&envelope))).await?;
         let reply: Option<Reply> = decode("a reply", &reply)?;

@@ -176,9 +176,9 @@ pub(crate) struct Member {
     pub(crate) node: u64,
 }
 
-/// A request for a claim.
+/// A request for a token.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct ClaimRequest {
+pub(crate) struct TokenRequest {
     pub(crate) from: Member,
     pub(crate) name: Name,
     pub(crate) span: Span,
@@ -189,15 +189,15 @@ pub(crate) struct ClaimRequest {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Message {
-    /// To the arbiter. The reply has a conflicting span, unless the claim is granted.
-    Claim(ClaimRequest),
-    /// Takes back the unused claims on a file. `granted` is the last ticket that was granted. The
+    /// To the arbiter. The reply has a conflicting span, unless the token is granted.
+    Token(TokenRequest),
+    /// Takes back the unused tokens on a file. `granted` is the last ticket that was granted. The
     /// reply has the spans that remain.
     Recall {
         name: Name,
         granted: u64,
     },
-    /// Takes back all unused claims and voids those on their way. The reply has what remains.
+    /// Takes back all unused tokens and voids those on their way. The reply has what remains.
     Report,
     Ping,
 }

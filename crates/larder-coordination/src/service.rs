@@ -13,7 +13,7 @@ use larder_async_trait::async_trait;
 use larder_client::{
     Change, ClaimOrder, MountRecord, NameClaims, PeerQueues, UploadScope,
     lock_report::{ClusterLocks, LockReport},
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
 };
 use larder_core::{Clock, MountName, Random, Result, TaskKind};
 use parking_lot::Mutex;
@@ -227,7 +227,7 @@ impl NameClaims for LockService {
         order: ClaimOrder,
         mounts: &[MountRecord],
         clock: &Clock,
-    ) -> Result<MoveGuard> {
+    ) -> Result<NameGuard> {
         self.names.claim(change, order, mounts, clock).await
     }
 }

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::FutureExt;
 use larder_async_trait::async_trait;
-use larder_client::{Change, ClaimOrder, MountRecord, NameClaims, Presence, move_lock::MoveGuard};
+use larder_client::{Change, ClaimOrder, MountRecord, NameClaims, Presence, move_lock::NameGuard};
 use larder_coordination::{Domain, LockHost, LockService, Roster, StoredObject};
 use larder_core::{Clock, Error, ErrorKind, Fence, Path, Random, Result, UnixMillis, Version};
 use parking_lot::Mutex;
@@ -267,7 +267,7 @@ impl LockHost for Host {
 }
 
 impl Client {
-    async fn claim(&self, action: &str, name: &str) -> Result<MoveGuard> {
+    async fn claim(&self, action: &str, name: &str) -> Result<NameGuard> {
         let mount = serde_json::json!({
             "name": "lake", "uri": "s3://lake", "freshness": "immutable",
             "is_shared": true, "is_writable": true,
@@ -350,7 +350,7 @@ impl Cluster {
         node: usize,
         action: &'static str,
         name: &str,
-    ) -> JoinHandle<Result<MoveGuard>> {
+    ) -> JoinHandle<Result<NameGuard>> {
         let client = self.nodes[node].client.clone();
         let name = name.to_owned();
         self.nodes[node].runtime.spawn(async move { client.claim(action, &name).await })
@@ -367,7 +367,7 @@ impl Cluster {
 
     /// Takes a claim that nothing blocks.
     #[track_caller]
-    fn claim(&self, node: usize, action: &'static str, name: &str) -> MoveGuard {
+    fn claim(&self, node: usize, action: &'static str, name: &str) -> NameGuard {
         self.finish(self.begin(node, action, name), seconds(1)).unwrap()
     }
 

@@ -67,7 +67,7 @@ pub use freshness::Freshness;
 pub use listeners::Listeners;
 pub use lock_timing::{TimedGuard, TimedLock};
 pub use machine_size::MachineSize;
-pub use memory::{Lease, MemoryBudget};
+pub use memory::{MemoryBudget, MemoryLease};
 pub use metric::Metrics;
 pub use mount_point::MountPoint;
 pub use name::{MountName, SnapshotName};

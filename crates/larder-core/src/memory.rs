@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The process-wide memory budget.
 //!
-//! Code that buffers data for a reader or a fetch first acquires a [`Lease`], and holds it as long
-//! as the buffer. The budget allocates nothing; it only does accounting and applies backpressure.
+//! Code that buffers data for a reader or a fetch first acquires a [`MemoryLease`], and holds it
+//! as long as the buffer. The budget allocates nothing; it only does accounting and applies
+//! backpressure.
 //!
 //! Part of the budget is reserved for readers, to prevent a deadlock. A fetch holds its read-ahead
 //! data until the reader consumes it. But the reader must first read the cached data that precedes
@@ -30,7 +31,7 @@ pub struct MemoryBudget {
 
 /// A reservation from the budget, released on drop.
 #[derive(Debug)]
-pub struct Lease {
+pub struct MemoryLease {
     _units: OwnedSemaphorePermit,
     _of_fetches: Option<OwnedSemaphorePermit>,
 }
@@ -47,37 +48,37 @@ impl MemoryBudget {
 
     /// Waits until `bytes` are available. Waiters are served in FIFO order. A request larger than
     /// the budget is granted once all other leases are released.
-    pub async fn acquire(&self, bytes: u64) -> Lease {
+    pub async fn acquire(&self, bytes: u64) -> MemoryLease {
         let units = self.units_for(bytes);
         let permit = waiting(Wait::Memory, Arc::clone(&self.units).acquire_many_owned(units)).await;
-        Lease { _units: permit.expect("the semaphore is never closed"), _of_fetches: None }
+        MemoryLease { _units: permit.expect("the semaphore is never closed"), _of_fetches: None }
     }
 
     /// Waits until `bytes` are available for a fetch. The request is capped at the share that
     /// fetches may hold.
-    pub async fn acquire_for_fetch(&self, bytes: u64) -> Lease {
+    pub async fn acquire_for_fetch(&self, bytes: u64) -> MemoryLease {
         let units = self.units_for_fetch(bytes);
         let permit =
             waiting(Wait::Memory, Arc::clone(&self.for_fetches).acquire_many_owned(units)).await;
         let of_fetches = Some(permit.expect("the semaphore is never closed"));
-        Lease { _of_fetches: of_fetches, ..self.acquire(u64::from(units) * UNIT).await }
+        MemoryLease { _of_fetches: of_fetches, ..self.acquire(u64::from(units) * UNIT).await }
     }
 
     /// Acquires `bytes` if they are available, without waiting.
     #[must_use]
-    pub fn try_acquire(&self, bytes: u64) -> Option<Lease> {
+    pub fn try_acquire(&self, bytes: u64) -> Option<MemoryLease> {
         let units = self.units_for(bytes);
         let permit = Arc::clone(&self.units).try_acquire_many_owned(units).ok()?;
-        Some(Lease { _units: permit, _of_fetches: None })
+        Some(MemoryLease { _units: permit, _of_fetches: None })
     }
 
     /// Acquires `bytes` for a fetch if they are available, without waiting.
     #[must_use]
-    pub fn try_acquire_for_fetch(&self, bytes: u64) -> Option<Lease> {
+    pub fn try_acquire_for_fetch(&self, bytes: u64) -> Option<MemoryLease> {
         let units = self.units_for_fetch(bytes);
         let permit = Arc::clone(&self.for_fetches).try_acquire_many_owned(units).ok()?;
         let lease = self.try_acquire(u64::from(units) * UNIT)?;
-        Some(Lease { _of_fetches: Some(permit), ..lease })
+        Some(MemoryLease { _of_fetches: Some(permit), ..lease })
     }
 
     /// Returns the size of the budget in bytes.

@@ -10,7 +10,7 @@ use larder_core::ContentId;
 use parking_lot::{Condvar, Mutex};
 
 #[derive(Debug, Default)]
-struct LockTable {
+struct ContentLockTable {
     contents: HashSet<ContentId>,
     /// Number of threads waiting for a lock.
     waiting: usize,
@@ -19,7 +19,7 @@ struct LockTable {
 /// The set of contents that are currently locked.
 #[derive(Debug, Default)]
 pub(crate) struct ContentLocks {
-    table: Mutex<LockTable>,
+    table: Mutex<ContentLockTable>,
     released: Condvar,
 }
 
@@ -45,7 +45,7 @@ impl ContentLocks {
         let mut table = self.table.lock();
         if table.contents.contains(&content) {
             table.waiting += 1;
-            let is_taken = |table: &mut LockTable| table.contents.contains(&content);
+            let is_taken = |table: &mut ContentLockTable| table.contents.contains(&content);
             self.released.wait_while_for(&mut table, is_taken, wait_max);
             table.waiting -= 1;
         }

@@ -16,7 +16,7 @@
 //! The nodes of a cluster claim the name among each other, so the second fails at open. `mkdir`
 //! is an immediate lock everywhere, because a directory marker has no data and is written at once.
 
-use larder_client::{Caller, move_lock::MoveGuard};
+use larder_client::{Caller, move_lock::NameGuard};
 use larder_core::{Error, ErrorKind, Fence, FileStatus, Path, Result};
 
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct NameClaim {
     pub(crate) path: Path,
-    _guard: MoveGuard,
+    _guard: NameGuard,
 }
 
 impl Draft {
@@ -48,7 +48,7 @@ impl Draft {
     }
 
     /// Holds the claim of the file's name until the file is saved, renamed or removed.
-    pub fn hold_name(&self, claim: Option<MoveGuard>) {
+    pub fn hold_name(&self, claim: Option<NameGuard>) {
         let path = self.path();
         self.lock().name_claim = claim.map(|guard| NameClaim { path, _guard: guard });
     }

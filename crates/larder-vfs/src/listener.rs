@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use larder_client::{ChangeListener, move_lock::MoveGuard, rename::Rename};
+use larder_client::{ChangeListener, move_lock::NameGuard, rename::Rename};
 use larder_core::{FileStatus, Path};
 
 use crate::{inodes::Inode, vfs::Vfs};
@@ -29,7 +29,7 @@ impl ChangeListener for Vfs {
         self.names.directories.emptied.retain(|it| !self.names.uri_of(it).starts_with(uri));
     }
 
-    fn apply(&self, step: &Rename) -> Option<BoxFuture<'static, MoveGuard>> {
+    fn apply(&self, step: &Rename) -> Option<BoxFuture<'static, NameGuard>> {
         if !self.names.follows_renames(&step.from) {
             return None;
         }

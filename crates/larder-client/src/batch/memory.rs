@@ -11,7 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_core::{Clock, Error, Lease, MemoryBudget, Result};
+use larder_core::{Clock, Error, MemoryBudget, MemoryLease, Result};
 
 use crate::buffer::BUFFER_SIZE;
 
@@ -36,7 +36,7 @@ pub(crate) struct BatchMemory {
 /// The memory for the request of a batch, released on drop.
 #[derive(Debug)]
 pub struct BatchPermit {
-    _leases: [Lease; 2],
+    _leases: [MemoryLease; 2],
 }
 
 impl BatchMemory {
@@ -73,7 +73,7 @@ impl BatchMemory {
 
     /// Returns another slot for a batch that has `held` of them. A batch gets at most as many as
     /// it leaves to others, and none while over half of the budget is in use.
-    pub(super) fn try_slot(&self, held: usize) -> Option<Lease> {
+    pub(super) fn try_slot(&self, held: usize) -> Option<MemoryLease> {
         let free = (self.slots.total() - self.slots.used()) / ENTRY_BUFFER_MAX;
         let is_plentiful = self.budget.used() <= self.budget.total() / 2;
         (is_plentiful && (held as u64) < free).then(|| self.slots.try_acquire(ENTRY_BUFFER_MAX))?

@@ -16,7 +16,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use larder_core::{Error, Lease, Result, TaskKind, request::inherit};
+use larder_core::{Error, MemoryLease, Result, TaskKind, request::inherit};
 use larder_protocol::wire::batch::BatchScope;
 use tokio::{sync::oneshot, task::coop};
 use tokio_util::task::AbortOnDropHandle;
@@ -49,7 +49,7 @@ pub struct BatchWindow<I, T> {
     memory: Arc<BatchMemory>,
     /// The entries that have not been started.
     rest: I,
-    started: VecDeque<(Started<T>, Option<Lease>)>,
+    started: VecDeque<(Started<T>, Option<MemoryLease>)>,
     /// How many of the started entries had to wait.
     waiting: usize,
     /// A moving average of the entries' lengths.
@@ -107,7 +107,7 @@ where
     }
 
     /// Starts the next entry. Returns whether there was one.
-    fn start(&mut self, slot: Option<Lease>) -> bool {
+    fn start(&mut self, slot: Option<MemoryLease>) -> bool {
         let Some(entry) = self.rest.next() else { return false };
         let mut entry = Box::pin(BatchScope::run(entry));
         // Unconstrained, or a warm entry would look like a miss when this task is due to yield.

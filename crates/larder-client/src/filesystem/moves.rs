@@ -18,7 +18,7 @@ use larder_core::{
 };
 use larder_protocol::wire::{
     message::{ListRequest, ListStart},
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     rename::Rename,
     write::{CopyRequest, Receipt, Removal},
 };
@@ -111,10 +111,10 @@ impl Filesystem {
     /// the version of the source, but is younger than the copy.
     pub async fn reclaim_move(
         &self,
-        lapsed: MoveGuard,
+        lapsed: NameGuard,
         from: &Path,
         to: &Path,
-    ) -> Result<MoveGuard> {
+    ) -> Result<NameGuard> {
         let claim = self.reclaim(lapsed, Change::MoveFile { from, to }).await?;
         let grant = Grant::internal();
         let source = optional(self.current_status(&grant, from, false).await)?;
@@ -132,7 +132,7 @@ impl Filesystem {
     /// `from`. That node is about to remove `to`, and could not tell a new copy from its source.
     pub async fn wait_for_reverse_move(
         &self,
-        lock: &MoveGuard,
+        lock: &NameGuard,
         from: &Path,
         to: &Path,
     ) -> Result<()> {
@@ -175,7 +175,7 @@ impl Filesystem {
     /// Fails with `Exhausted` if a conflicting change takes too long, with `AlreadyExists` if
     /// another node is creating the name, and with `Unavailable` if a removal or a move gets no
     /// lease.
-    pub async fn claim(&self, change: Change<'_>) -> Result<MoveGuard> {
+    pub async fn claim(&self, change: Change<'_>) -> Result<NameGuard> {
         let claim = self.request_claim(change, ClaimOrder::Last).await?;
         let Change::MoveDirectory { from, to } = change else { return Ok(claim) };
         Ok(claim.with(self.worker.writes.lock_directories(from, to).await?))
@@ -184,7 +184,7 @@ impl Filesystem {
     /// Claims a change again after its lease has lapsed, as happens when the arbiter changes. The
     /// changes that wait for the claim go on waiting, but a change on a node that was out of reach
     /// may have come between.
-    pub async fn reclaim(&self, lapsed: MoveGuard, change: Change<'_>) -> Result<MoveGuard> {
+    pub async fn reclaim(&self, lapsed: NameGuard, change: Change<'_>) -> Result<NameGuard> {
         match self.request_claim(change, ClaimOrder::First).await {
             // Both sides of a partition may have the name, and must not wait for each other.
             Err(error) if error.kind() == ErrorKind::Exhausted => drop(lapsed),
@@ -193,7 +193,7 @@ impl Filesystem {
         self.claim(change).await
     }
 
-    async fn request_claim(&self, change: Change<'_>, order: ClaimOrder) -> Result<MoveGuard> {
+    async fn request_claim(&self, change: Change<'_>, order: ClaimOrder) -> Result<NameGuard> {
         // Nodes that have forgotten this one no longer ask the witness, which excludes it.
         if change.takes_a_name_away() && self.rights().is_suspended() {
             let message = "this node is cut off from its cluster; see `larder status`";
@@ -201,12 +201,12 @@ impl Filesystem {
         }
         match self.claims.get().and_then(Weak::upgrade) {
             Some(claims) => claims.claim(change, order, &self.mounts(), &self.clock).await,
-            None => Ok(MoveGuard::new(())),
+            None => Ok(NameGuard::new(())),
         }
     }
 
     /// Has the other mounts apply a step of a rename, which lasts until the guard is dropped.
-    pub async fn announce_rename(&self, step: Rename) -> Result<MoveGuard> {
+    pub async fn announce_rename(&self, step: Rename) -> Result<NameGuard> {
         self.worker.writes.announce_rename(step).await
     }
 

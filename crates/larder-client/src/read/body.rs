@@ -181,7 +181,10 @@ pub(crate) fn leased(StreamedBytes { bytes, lease }: StreamedBytes) -> Bytes {
 }
 
 /// Bytes that keep their lease.
-struct Leased(Bytes, #[expect(dead_code, reason = "held for its drop")] Arc<larder_core::Lease>);
+struct Leased(
+    Bytes,
+    #[expect(dead_code, reason = "held for its drop")] Arc<larder_core::MemoryLease>,
+);
 
 impl AsRef<[u8]> for Leased {
     fn as_ref(&self) -> &[u8] {

@@ -3,7 +3,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use larder_core::{ByteRange, Clock, Error, Extent, Lease, MemoryBudget, Result};
+use larder_core::{ByteRange, Clock, Error, Extent, MemoryBudget, MemoryLease, Result};
 use larder_protocol::wire::service::ReadService;
 use larder_rights::AccessControl;
 
@@ -54,7 +54,7 @@ impl BodySource {
 
     /// Leases memory for one buffer. Waits, with a timeout, while slow readers hold the entire
     /// budget.
-    pub(super) async fn lease(&self, bytes: u64) -> Result<Lease> {
+    pub(super) async fn lease(&self, bytes: u64) -> Result<MemoryLease> {
         if let Some(lease) = self.budget.try_acquire(bytes) {
             return Ok(lease);
         }

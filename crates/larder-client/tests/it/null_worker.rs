@@ -17,7 +17,7 @@ use larder_protocol::wire::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, LoadReply,
         LoadRequest, OmittedReport, StatRequest, WorkerReport,
     },
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     prefetch::{PrefetchRequest, Prefetched},
     rename::Rename,
     service::{
@@ -95,10 +95,10 @@ implement!(WriteService [
     forward(ForwardRequest) -> ForwardReply;
 ] {
     async fn can_copy(&self, _: &CopyRequest) -> Result<bool> { Ok(false) }
-    async fn lock_directories(&self, _: &Path, _: &Path) -> Result<MoveGuard> {
+    async fn lock_directories(&self, _: &Path, _: &Path) -> Result<NameGuard> {
         unsupported()
     }
-    async fn announce_rename(&self, _: Rename) -> Result<MoveGuard> { unsupported() }
+    async fn announce_rename(&self, _: Rename) -> Result<NameGuard> { unsupported() }
     async fn atomic_create(&self, _: &Path, _: u64) -> Result<AtomicCreate> { unsupported() }
 });
 

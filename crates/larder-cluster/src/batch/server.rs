@@ -13,7 +13,8 @@ use http_body_util::{Either, StreamBody};
 use hyper::body::Frame;
 use larder_client::{Caller, Filesystem, ReadOptions};
 use larder_core::{
-    ByteRange, Error, FileStatus, Lease, MemoryBudget, Path, RangeSpec, Result, TaskKind, Version,
+    ByteRange, Error, FileStatus, MemoryBudget, MemoryLease, Path, RangeSpec, Result, TaskKind,
+    Version,
     page::{self, SMALL_FILE_MAX},
     request::inherit,
 };
@@ -45,7 +46,7 @@ pub(crate) struct BatchServer {
 /// The data of an answer, with its leases.
 struct LeasedData {
     bytes: Vec<u8>,
-    _leases: [Lease; 2],
+    _leases: [MemoryLease; 2],
 }
 
 impl BatchServer {

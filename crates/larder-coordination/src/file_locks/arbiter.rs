@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Grants claims, so that those of different sessions never conflict.
+//! Grants tokens, so that those of different sessions never conflict.
 //!
 //! The arbiter's state is disposable. It begins by having every session report its locks, and does
-//! so again to forget the claims that are no longer used.
+//! so again to forget the tokens that are no longer used.
 //!
-//! Locking: the requests for one file take turns, so no claim is granted during a recall.
+//! Locking: the requests for one file take turns, so no token is granted during a recall.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,74 +21,74 @@ use super::{
     register::Membership,
     span::Span,
 };
-use crate::protocol::{ClaimRequest, Member, Message, Name};
+use crate::protocol::{Member, Message, Name, TokenRequest};
 
 /// After this many more files than were reported, the arbiter starts over.
 const NEW_FILES_MAX: usize = 100_000;
-/// A session with this many claims on one file has them recalled.
+/// A session with this many tokens on one file has them recalled.
 const SPANS_MAX: usize = 256;
 /// How long a request waits for its turn before its sender is told to repeat it.
 const TURN_TIMEOUT: Duration = Duration::from_millis(500);
 
-type Claims = BTreeMap<Member, SessionClaims>;
+type Tokens = BTreeMap<Member, SessionTokens>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Arbiter {
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<TokenLedger>,
     notices: parking_lot::Mutex<Notices>,
 }
 
 #[derive(Debug, Default)]
-struct Ledger {
-    files: HashMap<Name, Arc<Mutex<Claims>>>,
+struct TokenLedger {
+    files: HashMap<Name, Arc<Mutex<Tokens>>>,
     /// Zero until all sessions have reported.
     files_max: usize,
     /// See [`Membership::generation`].
     generation: u64,
 }
 
-/// At least the claims that one session has on one file.
+/// At least the tokens that one session has on one file.
 #[derive(Debug, Default)]
-struct SessionClaims {
+struct SessionTokens {
     spans: Vec<Span>,
     granted: u64,
 }
 
 impl Arbiter {
-    /// Grants a claim, or returns a locked span that prevents it.
+    /// Grants a token, or returns a locked span that prevents it.
     pub(crate) async fn decide(
         &self,
         membership: &Arc<Membership>,
-        request: ClaimRequest,
+        request: TokenRequest,
     ) -> Result<Option<Span>> {
-        let ClaimRequest { from, name, span, ticket } = request;
+        let TokenRequest { from, name, span, ticket } = request;
         let file = self.file(membership, name).await?;
-        let mut claims = take_turn(membership, &file).await?;
-        let conflict = |member: &Member, claims: &SessionClaims| {
-            claims.spans.iter().copied().find(|it| *member != from && it.conflicts_with(span))
+        let mut tokens = take_turn(membership, &file).await?;
+        let conflict = |member: &Member, tokens: &SessionTokens| {
+            tokens.spans.iter().copied().find(|it| *member != from && it.conflicts_with(span))
         };
-        let is_due = |member: &Member, claims: &SessionClaims| {
-            conflict(member, claims).is_some()
-                || (*member == from && claims.spans.len() >= SPANS_MAX)
+        let is_due = |member: &Member, tokens: &SessionTokens| {
+            conflict(member, tokens).is_some()
+                || (*member == from && tokens.spans.len() >= SPANS_MAX)
         };
         let mut recalls = Vec::new();
-        for (member, claims) in claims.iter_mut().filter(|(member, claims)| is_due(member, claims))
+        for (member, tokens) in tokens.iter_mut().filter(|(member, tokens)| is_due(member, tokens))
         {
             recalls.push(async move {
-                let recall = Message::Recall { name, granted: claims.granted };
+                let recall = Message::Recall { name, granted: tokens.granted };
                 let kept = self.take_back(membership, *member, recall).await?;
-                claims.spans = kept.into_iter().map(|(_, span)| span).collect();
-                Ok(conflict(member, claims))
+                tokens.spans = kept.into_iter().map(|(_, span)| span).collect();
+                Ok(conflict(member, tokens))
             });
         }
         let recalled: Vec<Result<_>> = join_all(recalls).await;
-        claims.retain(|_, it| !it.spans.is_empty());
+        tokens.retain(|_, it| !it.spans.is_empty());
         if let Some(locked) = recalled.iter().flatten().find_map(|it| *it) {
             return Ok(Some(locked));
         }
         recalled.into_iter().try_for_each(|it| it.map(drop))?;
         if let Some(ticket) = ticket {
-            let own = claims.entry(from).or_default();
+            let own = tokens.entry(from).or_default();
             own.spans.retain(|it| !span.covers(*it));
             own.spans.push(span);
             own.granted = own.granted.max(ticket);
@@ -103,7 +103,7 @@ impl Arbiter {
         notices
     }
 
-    async fn file(&self, membership: &Arc<Membership>, name: Name) -> Result<Arc<Mutex<Claims>>> {
+    async fn file(&self, membership: &Arc<Membership>, name: Name) -> Result<Arc<Mutex<Tokens>>> {
         let mut ledger = take_turn(membership, &self.ledger).await?;
         if ledger.files.len() >= ledger.files_max || ledger.generation != membership.generation() {
             *ledger = self.recover(membership).await?;
@@ -112,7 +112,7 @@ impl Arbiter {
     }
 
     /// Collects the locks of all sessions.
-    async fn recover(&self, membership: &Arc<Membership>) -> Result<Ledger> {
+    async fn recover(&self, membership: &Arc<Membership>) -> Result<TokenLedger> {
         membership.sync(&[]).await?;
         let generation = membership.generation();
         let members = membership.members();
@@ -122,14 +122,14 @@ impl Arbiter {
         let reports =
             join_all(members.iter().map(|it| self.take_back(membership, *it, Message::Report)))
                 .await;
-        let mut files: HashMap<Name, Claims> = HashMap::new();
+        let mut files: HashMap<Name, Tokens> = HashMap::new();
         for (member, report) in members.into_iter().zip(reports) {
             for (name, span) in report? {
                 files.entry(name).or_default().entry(member).or_default().spans.push(span);
             }
         }
         let files_max = files.len() + NEW_FILES_MAX;
-        Ok(Ledger {
+        Ok(TokenLedger {
             files: files.into_iter().map(|(name, it)| (name, Arc::new(it.into()))).collect(),
             files_max,
             generation,

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     Span,
-    protocol::{ClaimRequest, Domain, LockHost, LockTarget, Member, MountId, Name},
+    protocol::{Domain, LockHost, LockTarget, Member, MountId, Name, TokenRequest},
     service::LockService,
 };
 
@@ -375,7 +375,7 @@ impl MountLocks {
         let from = Member { session: own, ..observer.own };
         let test = |name, is_flock| {
             let span = Span { is_flock, ..Span::WHOLE };
-            observer.claim(ClaimRequest { from, name, span, ticket: None })
+            observer.token(TokenRequest { from, name, span, ticket: None })
         };
         for names in names.chunks(TESTS_MAX) {
             let tests: Vec<_> =

@@ -3,7 +3,7 @@
 //!
 //! A lock file guards other files, whose changes reach the other nodes as notifications. A node
 //! knows which peers have not acknowledged these notifications. Its session names those peers
-//! whenever it gives up claims: to the arbiter, or in the register when the session leaves. Each of
+//! whenever it gives up tokens: to the arbiter, or in the register when the session leaves. Each of
 //! those peers then has a *notice*, which comes with its next grants. An evicted session can't name
 //! any peers, so all nodes get a notice.
 //!

@@ -28,8 +28,8 @@ use super::{
 use crate::{
     environment::Environment,
     protocol::{
-        Answer, ClaimRequest, Domain, LockTarget, Member, Message, NodeMessage, Roster,
-        StoredObject, decode, encode,
+        Answer, Domain, LockTarget, Member, Message, NodeMessage, Roster, StoredObject,
+        TokenRequest, decode, encode,
     },
 };
 
@@ -189,13 +189,13 @@ impl Membership {
     }
 
     /// Sends a request to the arbiter, and returns the locked span that conflicts with it, if any.
-    pub(crate) async fn claim(self: &Arc<Self>, request: ClaimRequest) -> Result<Option<Span>> {
+    pub(crate) async fn token(self: &Arc<Self>, request: TokenRequest) -> Result<Option<Span>> {
         let arbiter = self.members().first().copied().unwrap_or(self.own);
         if arbiter == PLACEHOLDER {
             self.call_roll().await?;
             return Err(Error::unavailable("not all nodes have entered the new register of locks"));
         }
-        let reply = self.ask(arbiter, Message::Claim(request)).await;
+        let reply = self.ask(arbiter, Message::Token(request)).await;
         // An observer renews no lease, so nothing else tells it that the order has changed.
         if reply.is_err() && self.has_ended() && self.view_age() > SUSPECT_INTERVAL {
             self.sync(&[]).await?;
@@ -299,7 +299,7 @@ impl Membership {
         if self.is_gone(to)? {
             return Ok(None);
         }
-        if !is_marked && matches!(message, Message::Claim(_)) {
+        if !is_marked && matches!(message, Message::Token(_)) {
             TaskKind::Probe.spawn(Arc::clone(self).suspect_silent());
         }
         Err(Error::unavailable(format!("node {:016x} does not respond", to.node))

@@ -2,7 +2,7 @@
 //! The locks of one FUSE mount in one store.
 //!
 //! A request that must wait is repeated, so no node keeps a queue for another. For fairness, a
-//! session that has kept another one waiting pauses before it claims the file again.
+//! session that has kept another one waiting pauses before it asks for the file again.
 //!
 //! Locking: the table is locked before the membership, and never across an await.
 
@@ -23,9 +23,9 @@ use super::{
     arbiter::Arbiter,
     register::Membership,
     span::Span,
-    table::{Lock, LockTable, PendingRequest, cut},
+    table::{FileLockTable, Lock, PendingRequest, cut},
 };
-use crate::protocol::{Answer, ClaimRequest, Domain, Message, Name, Reply};
+use crate::protocol::{Answer, Domain, Message, Name, Reply, TokenRequest};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The age at which a lease is renewed: in the background, and before a change begins under it.
@@ -61,7 +61,7 @@ pub struct Session {
     clock: Clock,
     /// `None` if its locks exclude only the programs on this mount.
     pub(crate) membership: Option<Arc<Membership>>,
-    pub(crate) table: Mutex<LockTable>,
+    pub(crate) table: Mutex<FileLockTable>,
     arbiter: Arbiter,
     released: Notify,
     tickets: AtomicU64,
@@ -70,8 +70,8 @@ pub struct Session {
     _domain_record: Option<Slot>,
 }
 
-/// Withdraws the request for a claim when it ends or is cancelled.
-struct PendingClaim<'a> {
+/// Withdraws the request for a token when it ends or is cancelled.
+struct PendingToken<'a> {
     session: &'a Session,
     name: Name,
 }
@@ -92,7 +92,7 @@ impl Session {
             id,
             clock: clock.clone(),
             membership,
-            table: Mutex::new(LockTable::new(journal.clone(), id)),
+            table: Mutex::new(FileLockTable::new(journal.clone(), id)),
             arbiter: Arbiter::default(),
             released: Notify::new(),
             // Higher than the tickets of a previous process.
@@ -209,11 +209,11 @@ impl Session {
     pub(crate) async fn serve(&self, message: Message) -> Option<Reply> {
         let membership = self.membership.as_ref().filter(|it| !it.has_ended())?;
         let now = self.clock.since_boot();
-        // A holder's notifications end before its release, so this covers the claims that go.
+        // A holder's notifications end before its release, so this covers the tokens that go.
         let keeping =
             |spans| Answer { behind: membership.environment.behind(), ..Answer::new(spans) };
         Some(match message {
-            Message::Claim(request) => {
+            Message::Token(request) => {
                 if request.ticket.is_some() {
                     *self.last_used.lock() = now;
                 }
@@ -258,8 +258,8 @@ impl Session {
                 if let Some(conflict) = table.conflict(name, &lock) {
                     return Ok(Some(conflict));
                 }
-                match self.membership.as_ref().filter(|_| !table.has_claim(name, lock.claim())) {
-                    Some(membership) => (membership, Arc::clone(&table.claims(name).turn)),
+                match self.membership.as_ref().filter(|_| !table.has_token(name, lock.token())) {
+                    Some(membership) => (membership, Arc::clone(&table.tokens(name).turn)),
                     None if blocking == Blocking::Test => return Ok(None),
                     None => return self.insert(&mut table, name, lock).map(|()| None),
                 }
@@ -268,20 +268,20 @@ impl Session {
                 turn = Some(turns.lock_owned().await);
                 continue;
             }
-            let _pending = PendingClaim { session: self, name };
-            let conflict = self.claim(membership, name, lock.claim(), blocking).await?;
+            let _pending = PendingToken { session: self, name };
+            let conflict = self.token(membership, name, lock.token(), blocking).await?;
             if conflict.is_some() || blocking == Blocking::Test {
                 return Ok(conflict.map(Lock::of));
             }
             revalidate().await?;
             let mut table = self.table.lock();
-            let claims = table.claims(name);
-            claims.spans.extend(claims.pending.take().map(|it| it.span));
+            let tokens = table.tokens(name);
+            tokens.spans.extend(tokens.pending.take().map(|it| it.span));
         }
     }
 
-    /// Asks the arbiter for a claim, and returns the span that prevents it, if any.
-    async fn claim(
+    /// Asks the arbiter for a token, and returns the span that prevents it, if any.
+    async fn token(
         &self,
         membership: &Arc<Membership>,
         name: Name,
@@ -294,12 +294,12 @@ impl Session {
         }
         let ticket =
             (blocking != Blocking::Test).then(|| self.tickets.fetch_add(1, Ordering::Relaxed) + 1);
-        self.table.lock().claims(name).pending =
+        self.table.lock().tokens(name).pending =
             ticket.map(|ticket| PendingRequest { ticket, span });
-        membership.claim(ClaimRequest { from: membership.own, name, span, ticket }).await
+        membership.token(TokenRequest { from: membership.own, name, span, ticket }).await
     }
 
-    fn insert(&self, table: &mut LockTable, name: Name, lock: Lock) -> Result<()> {
+    fn insert(&self, table: &mut FileLockTable, name: Name, lock: Lock) -> Result<()> {
         self.membership.as_ref().map(|it| self.check_lease(it)).transpose()?;
         if table.is_full() {
             return Err(Error::invalid("the programs on this mount hold too many locks"));
@@ -323,9 +323,9 @@ impl Session {
     }
 }
 
-impl Drop for PendingClaim<'_> {
+impl Drop for PendingToken<'_> {
     fn drop(&mut self) {
-        self.session.table.lock().claims(self.name).pending = None;
+        self.session.table.lock().tokens(self.name).pending = None;
     }
 }
 

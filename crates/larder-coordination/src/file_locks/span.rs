@@ -4,7 +4,7 @@
 use larder_staging::journal_field;
 use serde::{Deserialize, Serialize};
 
-/// A range of a file that is locked or claimed.
+/// A range of a file that is locked, or that a token covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     /// Whether it is for flock(2), whose locks never meet those of fcntl(2).

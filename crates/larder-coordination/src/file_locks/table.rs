@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The locks of one session's programs, and the claims that allow them. No I/O.
+//! The locks of one session's programs, and the tokens that allow them. No I/O.
 //!
 //! A change is in the mount journal before any other session can learn of it.
 
@@ -19,8 +19,8 @@ use crate::protocol::Name;
 
 /// Maximum number of locks of one session. All of them must fit in one report.
 const LOCKS_MAX: usize = 50_000;
-/// Above this many files with claims, the unused claims are dropped.
-const CLAIMED_MAX: usize = 50_000;
+/// Above this many files with tokens, the unused tokens are dropped.
+const TOKEN_FILES_MAX: usize = 50_000;
 /// Marks a shadow in the journal. No process has this id.
 const SHADOW_PROCESS: u32 = u32::MAX;
 
@@ -92,12 +92,12 @@ impl JournalField for Lock {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct LockTable {
+pub(crate) struct FileLockTable {
     journal: MountJournal,
     session: u64,
     held: BTreeMap<Name, HeldLocks>,
     count: usize,
-    claims: HashMap<Name, FileClaims>,
+    tokens: HashMap<Name, FileTokens>,
 }
 
 /// The locks that programs hold on one file.
@@ -108,9 +108,9 @@ struct HeldLocks {
     slot: Slot,
 }
 
-/// The claims on one file. Every held lock counts as a claim too.
+/// The tokens on one file. Every held lock counts as a token too.
 #[derive(Debug, Default)]
-pub(crate) struct FileClaims {
+pub(crate) struct FileTokens {
     pub(crate) spans: Vec<Span>,
     /// The request in progress, which holds `turn`.
     pub(crate) pending: Option<PendingRequest>,
@@ -119,7 +119,7 @@ pub(crate) struct FileClaims {
     wanted: Option<Duration>,
 }
 
-/// A request for a claim that has not been answered.
+/// A request for a token that has not been answered.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingRequest {
     pub(crate) ticket: u64,
@@ -159,13 +159,13 @@ impl Lock {
         (self.owner, self.inode) == (other.owner, other.inode) && self.span.overlaps(other.span)
     }
 
-    /// Returns the claim that the lock needs.
-    pub(crate) fn claim(&self) -> Span {
+    /// Returns the token that the lock needs.
+    pub(crate) fn token(&self) -> Span {
         if self.is_monopoly { Span::WHOLE } else { self.span }
     }
 }
 
-impl LockTable {
+impl FileLockTable {
     pub(crate) fn new(journal: MountJournal, session: u64) -> Self {
         Self { journal, session, ..Self::default() }
     }
@@ -185,38 +185,38 @@ impl LockTable {
         others.find(|it| it.span.conflicts_with(lock.span)).copied()
     }
 
-    pub(crate) fn has_claim(&self, name: Name, span: Span) -> bool {
-        let cached = self.claims.get(&name).into_iter().flat_map(|it| &it.spans).copied();
-        cached.chain(self.of(name).map(Lock::claim)).any(|it| it.covers(span))
+    pub(crate) fn has_token(&self, name: Name, span: Span) -> bool {
+        let cached = self.tokens.get(&name).into_iter().flat_map(|it| &it.spans).copied();
+        cached.chain(self.of(name).map(Lock::token)).any(|it| it.covers(span))
     }
 
-    pub(crate) fn claims(&mut self, name: Name) -> &mut FileClaims {
-        if self.claims.len() > CLAIMED_MAX {
-            self.claims.retain(|_, it| Arc::strong_count(&it.turn) > 1);
+    pub(crate) fn tokens(&mut self, name: Name) -> &mut FileTokens {
+        if self.tokens.len() > TOKEN_FILES_MAX {
+            self.tokens.retain(|_, it| Arc::strong_count(&it.turn) > 1);
         }
-        self.claims.entry(name).or_default()
+        self.tokens.entry(name).or_default()
     }
 
     /// Returns since when another session has waited for a file that is free now.
     pub(crate) fn take_wanted(&mut self, name: Name) -> Option<Duration> {
-        self.claims.get_mut(&name).filter(|_| !self.held.contains_key(&name))?.wanted.take()
+        self.tokens.get_mut(&name).filter(|_| !self.held.contains_key(&name))?.wanted.take()
     }
 
-    /// Drops the unused claims on a file, and returns the others. A grant that is on its way
+    /// Drops the unused tokens on a file, and returns the others. A grant that is on its way
     /// counts as used.
     pub(crate) fn recall(&mut self, name: Name, granted: u64, now: Duration) -> Vec<(Name, Span)> {
-        let mut kept: Vec<_> = self.of(name).map(|it| (name, it.claim())).collect();
-        let claims = self.claims(name);
-        kept.extend(claims.pending.filter(|it| it.ticket <= granted).map(|it| (name, it.span)));
-        claims.spans.clear();
-        claims.wanted = claims.wanted.or(Some(now)).filter(|_| !kept.is_empty());
+        let mut kept: Vec<_> = self.of(name).map(|it| (name, it.token())).collect();
+        let tokens = self.tokens(name);
+        kept.extend(tokens.pending.filter(|it| it.ticket <= granted).map(|it| (name, it.span)));
+        tokens.spans.clear();
+        tokens.wanted = tokens.wanted.or(Some(now)).filter(|_| !kept.is_empty());
         kept
     }
 
-    /// Drops all unused claims and requests, and returns what is locked.
+    /// Drops all unused tokens and requests, and returns what is locked.
     pub(crate) fn report(&mut self) -> Vec<(Name, Span)> {
-        self.claims.values_mut().for_each(|it| (it.spans, it.pending) = (Vec::new(), None));
-        self.all().map(|(name, it)| (name, it.claim())).collect()
+        self.tokens.values_mut().for_each(|it| (it.spans, it.pending) = (Vec::new(), None));
+        self.all().map(|(name, it)| (name, it.token())).collect()
     }
 
     /// Sets a lock. It replaces its owner's locks in that range, and joins adjacent ones.
@@ -239,7 +239,7 @@ impl LockTable {
         });
     }
 
-    /// Changes the locks of a file, in a way that needs no claim.
+    /// Changes the locks of a file, in a way that needs no token.
     pub(crate) fn update(&mut self, name: Name, change: impl FnOnce(&mut Vec<Lock>)) {
         let HeldLocks { mut locks, slot: _replaced } = self.held.remove(&name).unwrap_or_default();
         self.count -= locks.len();

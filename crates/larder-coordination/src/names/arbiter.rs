@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::{
     claim::Claim,
-    ledger::{Decision, GrantId, Ledger},
+    ledger::{ClaimLedger, Decision, GrantId},
     members::Members,
     messages::{
         ArbiterId, ClaimReply, ClaimRequest, DELIVERY, HeldClaims, Mandate, NameMessage, Renewal,
@@ -38,7 +38,7 @@ const DISSENT_PATIENCE: Duration = DELIVERY.saturating_add(LOSS_PATIENCE);
 pub(super) struct NameArbiter {
     id: ArbiterId,
     members: Arc<Members>,
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<ClaimLedger>,
     /// The recalls of the last moments, which other requests need not repeat.
     recalled: Mutex<BTreeMap<GrantId, Duration>>,
     /// When the last recovery ended.

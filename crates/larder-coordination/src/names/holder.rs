@@ -16,7 +16,7 @@ use super::{
     claim::{Claim, ClaimKind},
     members::Members,
     messages::{ArbiterId, CallId, ClaimReply, Mandate, NameMessage, Renewal, Session},
-    table::{Lease, NameTable, PROMISE},
+    table::{NameTable, PROMISE, RemovalLease},
     witness::Witness,
 };
 use crate::protocol::Domain;
@@ -52,7 +52,7 @@ pub(crate) struct PinnedDelegation {
 /// What came of one attempt to get the claims of a call.
 #[derive(Debug)]
 pub(super) enum Attempt {
-    Granted(Option<Lease>),
+    Granted(Option<RemovalLease>),
     Blocked(ClaimKind),
 }
 
@@ -167,7 +167,7 @@ impl Holder {
         self.table.lock().begin_session(session, generation).ok_or_else(session_ended)
     }
 
-    async fn lease(&self, session: Session, domain: &Domain) -> Result<Lease> {
+    async fn lease(&self, session: Session, domain: &Domain) -> Result<RemovalLease> {
         let usable = || self.table.lock().use_lease(domain, self.members.now());
         if let Some(lease) = usable() {
             return Ok(lease);
@@ -179,7 +179,7 @@ impl Holder {
         }
     }
 
-    async fn renew_lease(&self, session: Session, domain: &Domain) -> Result<Lease> {
+    async fn renew_lease(&self, session: Session, domain: &Domain) -> Result<RemovalLease> {
         let environment = &self.members.environment;
         let requested = self.members.now();
         let renewal = Renewal { needs_lease: true, ..self.table.lock().renewal(session) };

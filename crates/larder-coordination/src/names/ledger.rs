@@ -24,7 +24,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const IDLE_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct ClaimLedger {
     sessions: BTreeMap<SessionId, SessionRecord>,
     /// The claims of all sessions, by URI.
     by_uri: BTreeMap<String, Vec<Grant>>,
@@ -79,7 +79,7 @@ pub(super) enum Decision {
     },
 }
 
-impl Ledger {
+impl ClaimLedger {
     /// Begins a session, with the claims that its node has from an earlier one.
     pub(super) fn admit(
         &mut self,

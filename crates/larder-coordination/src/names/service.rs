@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use larder_client::{
     Change, ClaimOrder, ConditionalWrite, MountRecord, lock_report::LockReport,
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
 };
 use larder_core::{
     Clock, Error, Fence, Path, Result,
@@ -26,7 +26,7 @@ use super::{
     holder::{Attempt, Holder},
     members::Members,
     messages::{CallId, NameMessage},
-    table::{Lease, NameTable},
+    table::{NameTable, RemovalLease},
 };
 use crate::{
     file_locks::session::{DOUBT_MAX, pause},
@@ -107,16 +107,16 @@ impl NameService {
         order: ClaimOrder,
         mounts: &[MountRecord],
         clock: &Clock,
-    ) -> Result<MoveGuard> {
+    ) -> Result<NameGuard> {
         if let Change::Commit(write) = change
             && !self.must_decide(write, mounts).await
         {
-            return Ok(MoveGuard::new(()));
+            return Ok(NameGuard::new(()));
         }
         let needs = Needs { order, ..Needs::of(change) };
         let id = self.table.lock().begin(needs.action, needs.claims(mounts)?, order);
         let call = CallGuard { id, table: Arc::clone(&self.table), ended: Arc::clone(&self.ended) };
-        let mut guard = MoveGuard::new(call);
+        let mut guard = NameGuard::new(call);
         self.outwait_earlier_calls(id, &needs, clock).await?;
         let domain = needs.names().find_map(|(path, _)| Domain::outermost(mounts, path));
         let Some((roles, domain)) = self.roles.get().zip(domain) else {
@@ -196,7 +196,7 @@ impl NameService {
 }
 
 /// Returns the fence under which no other side of a partition commits a write.
-fn exclusive_fence(lease: Lease, path: &Path) -> Result<Fence> {
+fn exclusive_fence(lease: RemovalLease, path: &Path) -> Result<Fence> {
     lease.exclusive.filter(Fence::is_valid).ok_or_else(|| {
         Error::unavailable(format!(
             "cannot check the precondition of {path}: its store ignores it, and this node reaches \
@@ -212,7 +212,7 @@ async fn acquire(
     needs: &Needs<'_>,
     domain: &Domain,
     clock: &Clock,
-) -> Result<Option<Lease>> {
+) -> Result<Option<RemovalLease>> {
     let leased = needs.needs_lease.then_some(domain);
     let doubt_max = if needs.needs_lease { DOUBT_MAX } else { BRIEF_DOUBT_MAX };
     let mut answered = clock.elapsed();

@@ -62,7 +62,7 @@ pub(super) struct Call {
     order: ClaimOrder,
     state: CallState,
     /// The lease under which it runs, if it needs one.
-    lease: Option<Lease>,
+    lease: Option<RemovalLease>,
 }
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ struct Delegation {
 
 /// The assurance that no node under another arbiter removes files from a store.
 #[derive(Debug, Clone)]
-pub(super) struct Lease {
+pub(super) struct RemovalLease {
     pub(super) fence: Fence,
     /// Whether a member may be changing files without this arbiter's knowledge.
     pub(super) is_in_doubt: bool,
@@ -96,12 +96,12 @@ pub(super) struct Lease {
 #[derive(Debug)]
 struct StoreLease {
     domain: Domain,
-    lease: Lease,
+    lease: RemovalLease,
     requested: Duration,
     used: Duration,
 }
 
-impl Lease {
+impl RemovalLease {
     /// Extends or replaces the exclusive fence, after a renewal that was sent at `requested`.
     pub(super) fn renew_exclusive(&mut self, requested: Duration, clock: &Clock) {
         self.exclusive.iter().for_each(|it| it.extend(requested + LEASE));
@@ -182,7 +182,7 @@ impl NameTable {
     pub(super) fn hold_delegated(
         &mut self,
         id: CallId,
-        lease: Option<&Lease>,
+        lease: Option<&RemovalLease>,
         now: Duration,
     ) -> bool {
         if self.confirmed + USABLE_AGE_MAX <= now || has_lapsed(lease) {
@@ -214,7 +214,7 @@ impl NameTable {
         &mut self,
         id: CallId,
         session: Session,
-        lease: Option<&Lease>,
+        lease: Option<&RemovalLease>,
     ) -> ClaimRequest {
         let ticket = self.next_ticket();
         let call = self.call(id);
@@ -374,7 +374,7 @@ impl NameTable {
     }
 
     /// Returns the lease of a store, if enough of it is left for a change.
-    pub(super) fn use_lease(&mut self, domain: &Domain, now: Duration) -> Option<Lease> {
+    pub(super) fn use_lease(&mut self, domain: &Domain, now: Duration) -> Option<RemovalLease> {
         let found = self.leases.iter_mut().find(|it| it.domain == *domain)?;
         found.used = now;
         (now < found.requested + USABLE_AGE_MAX).then(|| found.lease.clone())
@@ -386,8 +386,8 @@ impl NameTable {
         domain: &Domain,
         requested: Duration,
         clock: &Clock,
-    ) -> &mut Lease {
-        let new = Lease {
+    ) -> &mut RemovalLease {
+        let new = RemovalLease {
             fence: Fence::new(clock.clone(), requested + LEASE),
             is_in_doubt: false,
             exclusive: None,
@@ -435,7 +435,7 @@ impl NameTable {
     }
 }
 
-fn has_lapsed(lease: Option<&Lease>) -> bool {
+fn has_lapsed(lease: Option<&RemovalLease>) -> bool {
     lease.is_some_and(|it| !it.fence.is_valid())
 }
 

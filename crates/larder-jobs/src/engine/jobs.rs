@@ -25,7 +25,8 @@ use tokio::sync::watch;
 use crate::{
     engine::scheduler::{Scheduler, report_of},
     state::{
-        ledger::Ledger, pins::Pins, registry::JobRegistry, store::JobStore, tombstones::Tombstones,
+        ledger::SyncLedger, pins::Pins, registry::JobRegistry, store::JobStore,
+        tombstones::Tombstones,
     },
 };
 
@@ -57,7 +58,7 @@ impl Jobs {
     /// Fails if the job directory cannot be read.
     pub fn open(config: JobsConfig) -> Result<Self> {
         let JobsConfig { id, directory, filesystem, seams } = config;
-        let ledger = Ledger::new(directory.join("ledger"));
+        let ledger = SyncLedger::new(directory.join("ledger"));
         let state = directory.parent().unwrap_or(&directory).to_owned();
         let store = Arc::new(JobStore::new(directory));
         let clock = filesystem.clock();

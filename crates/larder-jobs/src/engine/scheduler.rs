@@ -23,8 +23,8 @@ use crate::{
     kinds,
     safety::cycles::Move,
     state::{
-        lease::Process, ledger::Ledger, pins::Pins, registry::JobRegistry, rounds::ZONE_REVISION,
-        store::JobStore, tracked::TrackedJob,
+        lease::Process, ledger::SyncLedger, pins::Pins, registry::JobRegistry,
+        rounds::ZONE_REVISION, store::JobStore, tracked::TrackedJob,
     },
     task::{context::JobContext, handle::JobHandle},
 };
@@ -46,7 +46,7 @@ pub(crate) struct Scheduler {
     /// The snapshot service. The reference is weak because the service holds the worker, which
     /// shuts down before the scheduler.
     pub(crate) snapshots: OnceLock<Weak<Snapshots>>,
-    pub(crate) ledger: Ledger,
+    pub(crate) ledger: SyncLedger,
     pub(crate) pins: Arc<Pins>,
     /// The peers, if this node is part of a cluster.
     pub(crate) peers: OnceLock<Arc<dyn JobPeers>>,

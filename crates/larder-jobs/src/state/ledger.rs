@@ -40,9 +40,9 @@ pub(crate) type VersionDigest = [u8; 16];
 
 /// Persistent record of files that were identical at source and destination.
 #[derive(Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct SyncLedger {
     directory: PathBuf,
-    /// Closed and reopened by [`Ledger::retain`].
+    /// Closed and reopened by [`SyncLedger::retain`].
     opened: RwLock<OnceLock<Option<LedgerDatabase>>>,
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn confirms(known: Option<VersionDigest>, from: &FileStatus, to: &Fil
             || known == version_digest(&from.version, &to.version))
 }
 
-impl Ledger {
+impl SyncLedger {
     /// Creates a ledger that is opened on first use.
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self { directory, opened: RwLock::default() }
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn prune_only_removes_missing_keys_in_range() {
         let directory = tempfile::tempdir().expect("a scratch directory");
-        let ledger = Ledger::new(directory.path().join("ledger"));
+        let ledger = SyncLedger::new(directory.path().join("ledger"));
         let one = LocationPair::of("/a/", "/b/");
         let other = LocationPair::of("/b/", "/a/");
         let many = (0..2 * BATCH_MAX).map(|at| format!("l{at}"));
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn each_location_pair_has_its_own_sorted_entries() {
         let directory = tempfile::tempdir().expect("a scratch directory");
-        let ledger = Ledger::new(directory.path().join("ledger"));
+        let ledger = SyncLedger::new(directory.path().join("ledger"));
         let one = LocationPair::of("/a/", "/b/");
         let other = LocationPair::of("/b/", "/a/");
         let digest = |text: &str| {

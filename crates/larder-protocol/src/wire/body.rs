@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use larder_core::{ByteRange, Extent, Lease, Result};
+use larder_core::{ByteRange, Extent, MemoryLease, Result};
 
 /// A chunk of a body. Chunks arrive in file order, without gaps or overlaps.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct StreamedBytes {
     /// The bytes.
     pub bytes: Bytes,
     /// The memory lease for these bytes, if the sender holds one.
-    pub lease: Option<std::sync::Arc<Lease>>,
+    pub lease: Option<std::sync::Arc<MemoryLease>>,
 }
 
 /// An ordered stream of chunks. An error ends the stream, and a truncated stream always ends with

@@ -53,7 +53,7 @@ pub enum LockReply {
 
 /// Releases a claim or a barrier, or ends the step of a rename, when it is dropped.
 #[derive(Debug)]
-pub struct MoveGuard {
+pub struct NameGuard {
     _release: Box<dyn Debug + Send + Sync>,
     /// Expires before another node gets the claim. A node on its own needs none.
     pub fence: Option<Fence>,
@@ -61,7 +61,7 @@ pub struct MoveGuard {
     pub is_in_doubt: bool,
 }
 
-impl MoveGuard {
+impl NameGuard {
     /// Wraps a value that releases the lock when it is dropped.
     pub fn new(release: impl Debug + Send + Sync + 'static) -> Self {
         Self { _release: Box::new(release), fence: None, is_in_doubt: false }
@@ -83,7 +83,7 @@ impl MoveGuard {
         REMOVAL_FENCE.scope(self.fence.clone(), work)
     }
 
-    /// Returns the fence of the enclosing [`MoveGuard::fence_removals`], if there is one.
+    /// Returns the fence of the enclosing [`NameGuard::fence_removals`], if there is one.
     pub fn removal_fence() -> Option<Fence> {
         REMOVAL_FENCE.try_with(Option::clone).ok().flatten()
     }
@@ -94,7 +94,7 @@ impl MoveGuard {
         IS_RENAMING.scope((), self.fence_removals(rename))
     }
 
-    /// Returns whether the caller runs in a [`MoveGuard::scope`].
+    /// Returns whether the caller runs in a [`NameGuard::scope`].
     pub fn is_in_scope() -> bool {
         IS_RENAMING.try_with(|()| ()).is_ok()
     }

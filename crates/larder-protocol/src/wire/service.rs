@@ -24,7 +24,7 @@ use super::{
         ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
         WorkerReport,
     },
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     prefetch::{PrefetchRequest, Prefetched},
     rename::Rename,
     table::CachePolicy,
@@ -48,7 +48,7 @@ pub trait ChangeListener: Send + Sync {
     fn on_renaming(&self, uri: &str);
 
     /// Applies a step of another mount's rename. Calls wait until the guard is dropped.
-    fn apply(&self, step: &Rename) -> Option<BoxFuture<'static, MoveGuard>>;
+    fn apply(&self, step: &Rename) -> Option<BoxFuture<'static, NameGuard>>;
 
     /// Returns the files that are being written, whose renames the listener must be told of.
     fn written_files(&self) -> Vec<Path>;
@@ -238,9 +238,9 @@ pub trait WriteService: Send + Sync + Debug {
     /// Has the store copy `request.source`, which must be given.
     async fn copy(&self, request: CopyRequest) -> Result<FileStatus>;
     /// Makes the changes below two directories wait on every node, until the guard is dropped.
-    async fn lock_directories(&self, from: &Path, to: &Path) -> Result<MoveGuard>;
+    async fn lock_directories(&self, from: &Path, to: &Path) -> Result<NameGuard>;
     /// Has the other mounts apply a step of a rename, which lasts until the guard is dropped.
-    async fn announce_rename(&self, step: Rename) -> Result<MoveGuard>;
+    async fn announce_rename(&self, step: Rename) -> Result<NameGuard>;
     /// Returns how a file of `length` bytes can be created atomically. This may probe the store, so
     /// call it only for an authorized writer.
     async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate>;

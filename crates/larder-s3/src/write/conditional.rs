@@ -11,7 +11,7 @@ use http::{
 };
 use http_body_util::BodyExt;
 use larder_client::{
-    Change, ConditionalWrite, MountRecord, WriteCondition, WriteMethod, move_lock::MoveGuard,
+    Change, ConditionalWrite, MountRecord, WriteCondition, WriteMethod, move_lock::NameGuard,
 };
 use larder_core::{Error, Key, Path, TaskKind, request::inherit, table_layout::is_generated_name};
 use s3s::Body;
@@ -34,7 +34,7 @@ pub(super) async fn claim(
     record: &MountRecord,
     key: &str,
     headers: &HeaderMap,
-) -> Result<Option<MoveGuard>, ErrorReply> {
+) -> Result<Option<NameGuard>, ErrorReply> {
     let method = match operation {
         Operation::PutObject => WriteMethod::Upload,
         Operation::CopyObject => WriteMethod::Copy,
@@ -56,7 +56,7 @@ pub(super) async fn claim(
 
 /// Runs `write` in its own task, under the fence of its claim.
 pub(super) async fn run_claimed(
-    claim: MoveGuard,
+    claim: NameGuard,
     write: impl Future<Output = Result<Reply, ErrorReply>> + Send + 'static,
 ) -> Result<Reply, ErrorReply> {
     let fence = claim.fence.clone().expect("a claim without a fence is not kept");
@@ -74,7 +74,7 @@ pub(super) async fn run_claimed(
 }
 
 /// Keeps `claim` until `body` has ended, because a copy or a completion ends only with its reply.
-fn hold_until_end(body: Body, claim: MoveGuard) -> Body {
+fn hold_until_end(body: Body, claim: NameGuard) -> Body {
     if http_body::Body::size_hint(&body).exact().is_some() {
         return body;
     }

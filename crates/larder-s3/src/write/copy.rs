@@ -10,7 +10,7 @@ use larder_client::{
     write::{ByteStream, CopyRequest},
 };
 use larder_core::{
-    Attribute, Attributes, ByteRange, FileStatus, Key, Lease, MemoryBudget, Path, RangeSpec,
+    Attribute, Attributes, ByteRange, FileStatus, Key, MemoryBudget, MemoryLease, Path, RangeSpec,
     attribute::Lookups,
 };
 use larder_xml::XmlWriter;
@@ -154,7 +154,7 @@ impl SourceBody {
         mut self,
         memory: &MemoryBudget,
         headers: &mut HeaderMap,
-    ) -> Result<(ByteStream, Option<Lease>), ErrorReply> {
+    ) -> Result<(ByteStream, Option<MemoryLease>), ErrorReply> {
         let should_buffer = self.length <= BUFFERED_MAX
             && memory.used().saturating_add(self.length) <= memory.total() / BUDGET_DIVISOR;
         let Some(lease) = should_buffer.then(|| memory.try_acquire(self.length)).flatten() else {

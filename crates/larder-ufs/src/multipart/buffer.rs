@@ -9,7 +9,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use larder_core::{Error, Lease, MemoryBudget, Result, TransferProgress};
+use larder_core::{Error, MemoryBudget, MemoryLease, Result, TransferProgress};
 
 use crate::{
     ByteStream,
@@ -26,7 +26,7 @@ pub(crate) struct UploadBuffer {
     length: u64,
     /// The most bytes that any attempt has sent.
     sent: Arc<AtomicU64>,
-    _lease: Lease,
+    _lease: MemoryLease,
 }
 
 impl UploadBuffer {

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use larder_client::{message::ListRequest, move_lock::MoveGuard, write::Precondition};
+use larder_client::{message::ListRequest, move_lock::NameGuard, write::Precondition};
 use larder_core::{
     Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result, UnixMillis,
 };
@@ -297,7 +297,7 @@ impl Vfs {
         &self,
         at: &EntryLocation<'_>,
         refusal: fn(&Path) -> Error,
-    ) -> Result<Option<MoveGuard>> {
+    ) -> Result<Option<NameGuard>> {
         if !self.namespace.is_object_store(&at.file) {
             return Ok(None);
         }

@@ -8,7 +8,7 @@ use larder_client::{
     Caller, UploadScope,
     directory::is_valid_name,
     message::StatRequest,
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     rename::Rename,
     rights::{AccessRequest, Scope, action::DELETE},
 };
@@ -145,7 +145,7 @@ impl Vfs {
     }
 
     /// Lets only one node remove or move a stored file, since a DELETE of a missing key succeeds.
-    async fn claim_removal(&self, location: &EntryLocation<'_>) -> Result<Option<MoveGuard>> {
+    async fn claim_removal(&self, location: &EntryLocation<'_>) -> Result<Option<NameGuard>> {
         let filesystem = &self.namespace.filesystem;
         let file = &location.file;
         let is_unsaved = location.drafts.get(file).is_some_and(|it| it.saved_version().is_none());
@@ -249,7 +249,7 @@ impl Vfs {
 
     /// Keeps other nodes from adding an entry to `directory`. Does not wait long for the changes in
     /// one that is not empty.
-    async fn claim_entries(&self, directory: &Path) -> Result<Option<MoveGuard>> {
+    async fn claim_entries(&self, directory: &Path) -> Result<Option<NameGuard>> {
         let mut claim = pin!(self.coordinator.claim(Change::RemoveDirectory(directory)));
         if let Some(claimed) = self.context.clock().timeout(CLAIM_PATIENCE, claim.as_mut()).await {
             return claimed;

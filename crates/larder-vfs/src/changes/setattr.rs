@@ -12,7 +12,7 @@
 
 use std::{fmt::Debug, pin::pin, sync::Arc, time::SystemTime};
 
-use larder_client::{Caller, message::StatRequest, move_lock::MoveGuard};
+use larder_client::{Caller, message::StatRequest, move_lock::NameGuard};
 use larder_core::{
     Error, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
     link::EntryOperation,
@@ -192,7 +192,7 @@ impl Vfs {
 
     /// Keeps other nodes from rewriting the metadata of a saved file, which no precondition covers,
     /// and takes over what they have changed.
-    async fn lock_metadata(&self, number: u64) -> Result<Option<MoveGuard>> {
+    async fn lock_metadata(&self, number: u64) -> Result<Option<NameGuard>> {
         let inode = self.names.inode(number)?;
         let is_copy = !self.names.is_removed(number)
             && !matches!(&*inode, Inode::Draft(draft) if draft.has_unsaved_data());

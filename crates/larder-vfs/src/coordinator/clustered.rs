@@ -8,7 +8,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
-use larder_client::{Change, move_lock::MoveGuard, rename::Rename};
+use larder_client::{Change, move_lock::NameGuard, rename::Rename};
 use larder_coordination::{DraftExchange, QueueExchange, StoreName};
 use larder_core::{ErrorKind, Path, Result, StoreKind};
 
@@ -30,11 +30,11 @@ pub(crate) struct ClusteredCoordinator {
 
 #[async_trait]
 impl Coordinator for ClusteredCoordinator {
-    async fn claim(&self, change: Change<'_>) -> Result<Option<MoveGuard>> {
+    async fn claim(&self, change: Change<'_>) -> Result<Option<NameGuard>> {
         self.namespace.filesystem.claim(change).await.map(Some)
     }
 
-    async fn announce(&self, step: Rename) -> Option<MoveGuard> {
+    async fn announce(&self, step: Rename) -> Option<NameGuard> {
         self.namespace.filesystem.announce_rename(step).await.ok()
     }
 

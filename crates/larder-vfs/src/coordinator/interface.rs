@@ -4,7 +4,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
-use larder_client::{Change, move_lock::MoveGuard, rename::Rename};
+use larder_client::{Change, move_lock::NameGuard, rename::Rename};
 use larder_coordination::{DraftExchange, QueueExchange, StoreName};
 use larder_core::{Error, Path, Result};
 
@@ -12,10 +12,10 @@ use larder_core::{Error, Path, Result};
 #[async_trait]
 pub(crate) trait Coordinator: Debug + Send + Sync {
     /// Excludes conflicting changes until the guard is dropped. Returns `None` if none can occur.
-    async fn claim(&self, change: Change<'_>) -> Result<Option<MoveGuard>>;
+    async fn claim(&self, change: Change<'_>) -> Result<Option<NameGuard>>;
 
     /// Has the other mounts apply a step of a rename, which lasts until the guard is dropped.
-    async fn announce(&self, step: Rename) -> Option<MoveGuard>;
+    async fn announce(&self, step: Rename) -> Option<NameGuard>;
 
     /// Returns whether another node has made `file` a directory, or one of its parents a file.
     /// A bucket accepts both `a` and `a/`, and the directory would hide the file.
@@ -69,7 +69,7 @@ impl dyn Coordinator {
         change: Change<'_>,
         target: &Path,
         refusal: fn(&Path) -> Error,
-    ) -> Result<Option<MoveGuard>> {
+    ) -> Result<Option<NameGuard>> {
         let guard = self.claim(change).await?;
         if self.is_hidden(target).await? { Err(refusal(target)) } else { Ok(guard) }
     }

@@ -5,7 +5,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
-use larder_client::{Change, Filesystem, move_lock::MoveGuard, rename::Rename};
+use larder_client::{Change, Filesystem, move_lock::NameGuard, rename::Rename};
 use larder_coordination::{DraftExchange, QueueExchange, StoreName};
 use larder_core::{Path, Result};
 
@@ -19,7 +19,7 @@ pub(crate) struct LocalCoordinator {
 
 #[async_trait]
 impl Coordinator for LocalCoordinator {
-    async fn claim(&self, change: Change<'_>) -> Result<Option<MoveGuard>> {
+    async fn claim(&self, change: Change<'_>) -> Result<Option<NameGuard>> {
         match change {
             Change::MoveFile { .. } | Change::MoveDirectory { .. } => {
                 self.filesystem.claim(change).await.map(Some)
@@ -35,7 +35,7 @@ impl Coordinator for LocalCoordinator {
         }
     }
 
-    async fn announce(&self, _step: Rename) -> Option<MoveGuard> {
+    async fn announce(&self, _step: Rename) -> Option<NameGuard> {
         None
     }
 

@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
     Caller, Grant,
     message::{ListRequest, ListStart, StatRequest},
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     write::{CopyRequest, Precondition},
 };
 use larder_core::{
@@ -196,8 +196,8 @@ impl Directories {
     }
 
     /// Keeps other nodes from rewriting or removing `marker`. No precondition covers either.
-    pub(crate) async fn exclude_other_nodes(&self, marker: &Path) -> Result<Option<MoveGuard>> {
-        if MoveGuard::is_in_scope() || self.filesystem.kind(&marker.mount) != StoreKind::Objects {
+    pub(crate) async fn exclude_other_nodes(&self, marker: &Path) -> Result<Option<NameGuard>> {
+        if NameGuard::is_in_scope() || self.filesystem.kind(&marker.mount) != StoreKind::Objects {
             return Ok(None);
         }
         // A node on its own needs the claim too, against the rename of a directory above.

@@ -25,7 +25,7 @@ const INFORMED_MAX: usize = 256;
 /// The leases of one mount. All times are monotonic.
 #[derive(Debug, Default)]
 pub(crate) struct NameLeases {
-    by_inode: HashMap<u64, Lease>,
+    by_inode: HashMap<u64, NameLease>,
     /// The inodes whose lease is valid, by the hash of their name.
     by_name: HashMap<u64, u64>,
     /// Lookups that began before these times get no lease: for each slot, and for all names.
@@ -40,7 +40,7 @@ pub(crate) struct NameLeases {
 }
 
 #[derive(Debug)]
-struct Lease {
+struct NameLease {
     state: LeaseState,
     /// When the kernel has certainly applied the reply that granted it.
     applied: Duration,
@@ -81,7 +81,7 @@ impl NameLeases {
             self.revoke_inode(other);
         }
         self.by_name.insert(name, inode);
-        self.by_inode.insert(inode, Lease { state, applied, expiry, informed: Vec::new() });
+        self.by_inode.insert(inode, NameLease { state, applied, expiry, informed: Vec::new() });
         true
     }
 
@@ -99,7 +99,7 @@ impl NameLeases {
         let state = LeaseState::Inherited;
         let applied = Duration::ZERO;
         let expiry = end + REPLY_MARGIN;
-        self.by_inode.insert(inode, Lease { state, applied, expiry, informed: Vec::new() });
+        self.by_inode.insert(inode, NameLease { state, applied, expiry, informed: Vec::new() });
     }
 
     /// Records a lookup whose reply makes the kernel stop caching the name.
@@ -114,7 +114,7 @@ impl NameLeases {
     /// Records that `thread` no longer reaches `inode` through a cached name.
     pub(super) fn inform(&mut self, inode: u64, thread: u32) {
         let lease = self.by_inode.get_mut(&inode).filter(|it| !it.informed.contains(&thread));
-        if let Some(Lease { informed, .. }) = lease {
+        if let Some(NameLease { informed, .. }) = lease {
             informed.truncate(INFORMED_MAX - 1);
             informed.insert(0, thread);
         }
@@ -173,7 +173,7 @@ impl NameLeases {
         Some(lease.expiry)
     }
 
-    fn get(&self, inode: u64, now: Duration) -> Option<&Lease> {
+    fn get(&self, inode: u64, now: Duration) -> Option<&NameLease> {
         self.by_inode.get(&inode).filter(|it| now < it.expiry)
     }
 
@@ -182,7 +182,7 @@ impl NameLeases {
     }
 }
 
-impl Lease {
+impl NameLease {
     fn is_valid(&self) -> bool {
         matches!(self.state, LeaseState::Valid(_))
     }

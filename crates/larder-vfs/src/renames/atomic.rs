@@ -10,7 +10,7 @@ use std::sync::Arc;
 use larder_client::{
     Caller, Grant,
     message::{ListRequest, ListStart},
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     rename::{Rename, RenameStage},
     write::Precondition,
 };
@@ -30,7 +30,7 @@ impl Renames {
     /// Has the store rename a directory, under `claim`. Returns `false` if it must be copied.
     pub(super) async fn move_atomically(
         self: &Arc<Self>,
-        claim: &MoveGuard,
+        claim: &NameGuard,
         rename: &DirectoryRename,
     ) -> Result<bool> {
         let DirectoryRename { from, to, .. } = rename;

@@ -9,7 +9,7 @@ use std::{collections::HashMap, sync::Arc};
 use futures::{StreamExt, stream};
 use larder_client::{
     Caller,
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     write::{Precondition, Receipt},
 };
 use larder_core::{Error, ErrorKind, Key, Path, Result};
@@ -100,7 +100,7 @@ impl Renames {
 
     async fn move_by_copies(
         self: &Arc<Self>,
-        lock: MoveGuard,
+        lock: NameGuard,
         journal: &RenameJournal,
         rename: &mut DirectoryRename,
         replaced: HashMap<Key, Receipt>,
@@ -198,11 +198,11 @@ impl Renames {
     /// the original may rely on the copy.
     async fn finish_lapsed(
         &self,
-        lapsed: MoveGuard,
+        lapsed: NameGuard,
         journal: &RenameJournal,
         rename: &DirectoryRename,
         copied: &HashMap<Key, Receipt>,
-    ) -> Result<MoveGuard> {
+    ) -> Result<NameGuard> {
         let DirectoryRename { from, to, .. } = rename;
         let staging = &self.names.drafts_of(from)?.staging;
         let claim =
@@ -222,10 +222,10 @@ impl Renames {
     /// a new lock show which originals may still be removed, as after a crash.
     async fn remove_originals(
         &self,
-        lock: MoveGuard,
+        lock: NameGuard,
         journal: &RenameJournal,
         rename: &DirectoryRename,
-    ) -> Result<MoveGuard> {
+    ) -> Result<NameGuard> {
         let DirectoryRename { from, to, .. } = rename;
         let staging = &self.names.drafts_of(from)?.staging;
         let grant = current_grant();
@@ -239,9 +239,9 @@ impl Renames {
         Ok(lock)
     }
 
-    async fn claim_directory(&self, from: &Path, to: &Path) -> Result<MoveGuard> {
+    async fn claim_directory(&self, from: &Path, to: &Path) -> Result<NameGuard> {
         let guard = self.coordinator.claim(Change::MoveDirectory { from, to }).await?;
-        Ok(guard.unwrap_or_else(|| MoveGuard::new(())))
+        Ok(guard.unwrap_or_else(|| NameGuard::new(())))
     }
 }
 

@@ -19,7 +19,7 @@ use futures::{StreamExt, future::join_all, stream};
 use larder_client::{
     Caller,
     message::StatRequest,
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     rename::{Rename, RenameStage},
     write::Receipt,
 };
@@ -52,7 +52,7 @@ impl Renames {
         from: &Path,
         to: &Path,
         copies: Option<&[(&Version, &Version)]>,
-    ) -> Option<MoveGuard> {
+    ) -> Option<NameGuard> {
         if !self.coordinator.follows_renames() {
             return None;
         }
@@ -68,14 +68,14 @@ impl Renames {
     }
 
     /// Applies a step that another mount has announced.
-    pub(crate) async fn follow_rename(self: Arc<Self>, step: Rename) -> MoveGuard {
+    pub(crate) async fn follow_rename(self: Arc<Self>, step: Rename) -> NameGuard {
         let Rename { from, to, .. } = step.clone();
         if step.stage == RenameStage::Removal {
             // The save of a file that was just created there restores the directory.
             if !self.versions.has_local_entries(&from).await.unwrap_or(true) {
                 self.names.detach_directory(&from);
             }
-            return MoveGuard::new(());
+            return NameGuard::new(());
         }
         let is_native =
             step.stage == RenameStage::BeginAtomic || !self.namespace.is_object_store(&from);
@@ -100,7 +100,7 @@ impl Renames {
         } else if !is_native {
             guard.begin_filling(to);
         }
-        MoveGuard::new(guard)
+        NameGuard::new(guard)
     }
 
     /// Brings the open files at or below `path` up to date. A copy starts a new lineage.

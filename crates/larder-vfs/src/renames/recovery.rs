@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use larder_client::move_lock::MoveGuard;
+use larder_client::move_lock::NameGuard;
 use larder_core::{FileStatus, Path, PosixMetadata, Result, Version, optional};
 use larder_staging::{DirectoryRename, Recovery};
 
@@ -63,7 +63,7 @@ impl Renames {
     /// Removes the old name of a file whose claim has lapsed since its copy.
     pub(super) async fn resume_lapsed(
         &self,
-        lapsed: MoveGuard,
+        lapsed: NameGuard,
         from: &Path,
         to: &Path,
     ) -> Result<()> {

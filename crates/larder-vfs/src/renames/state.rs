@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, fmt::Debug, sync::Arc};
 
-use larder_client::{move_lock::MoveGuard, write::Receipt};
+use larder_client::{move_lock::NameGuard, write::Receipt};
 use larder_core::{Key, TokenBucket};
 use larder_staging::DirectoryRename;
 use parking_lot::Mutex;
@@ -81,7 +81,7 @@ impl Renames {
 
 /// Runs a move whose removals fail once its claim has lapsed.
 pub(super) async fn fence_removals<T>(
-    lock: Option<&MoveGuard>,
+    lock: Option<&NameGuard>,
     work: impl Future<Output = T>,
 ) -> T {
     match lock {

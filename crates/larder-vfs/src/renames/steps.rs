@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use larder_client::{has_marker_name, move_lock::MoveGuard, write::Precondition};
+use larder_client::{has_marker_name, move_lock::NameGuard, write::Precondition};
 use larder_core::{Error, ErrorKind, Path, Result, StoreKind};
 use larder_staging::name_conflict;
 
@@ -63,9 +63,9 @@ pub(super) struct Moved<'a> {
 #[derive(Debug)]
 struct Guards<'a> {
     /// Holds back the calls of other mounts, unless the claim does.
-    begin: Option<MoveGuard>,
+    begin: Option<NameGuard>,
     /// The claim on both names of a file. A directory is claimed once its changes are saved.
-    claim: Option<MoveGuard>,
+    claim: Option<NameGuard>,
     /// Keeps a source that is a draft from becoming a stored version.
     hold: Option<DraftHold>,
     /// Keeps the replaced file from becoming a draft.
@@ -225,7 +225,7 @@ impl Renames {
         &self,
         from: &EntryLocation<'_>,
         to: &EntryLocation<'_>,
-    ) -> Result<Option<MoveGuard>> {
+    ) -> Result<Option<NameGuard>> {
         let change = Change::MoveFile { from: &from.file, to: &to.file };
         let claim = self.resolver.claim_file(change, to, is_a_directory).await?;
         if let Some(claim) = claim.as_ref().filter(|_| !self.context.is_repeat()) {

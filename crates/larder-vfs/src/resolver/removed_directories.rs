@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use larder_client::{Change, Grant, move_lock::MoveGuard};
+use larder_client::{Change, Grant, move_lock::NameGuard};
 use larder_core::{Error, ErrorKind, Path, Result};
 
 use super::resolve::Resolver;
@@ -35,7 +35,7 @@ impl Resolver {
         &self,
         change: Change<'_>,
         at: &EntryLocation<'_>,
-    ) -> Result<Option<MoveGuard>> {
+    ) -> Result<Option<NameGuard>> {
         self.names.wait_for_name(&at.file).await?;
         let claim = self.names.coordinator.claim(change).await?;
         Box::pin(self.check_directory(at.parent)).await?;
@@ -50,7 +50,7 @@ impl Resolver {
         change: Change<'_>,
         at: &EntryLocation<'_>,
         refusal: fn(&Path) -> Error,
-    ) -> Result<Option<MoveGuard>> {
+    ) -> Result<Option<NameGuard>> {
         if self.names.is_directory_queued(&at.directory) {
             return self.claim_entry(change, at).await;
         }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_client::move_lock::MoveGuard;
+use larder_client::move_lock::NameGuard;
 use larder_core::Path;
 use larder_staging::{Draft, SaveTrigger, Succession, UploadKind};
 
@@ -17,7 +17,7 @@ impl SavePipeline {
         &self,
         draft: &Arc<Draft>,
         trigger: SaveTrigger,
-    ) -> Option<MoveGuard> {
+    ) -> Option<NameGuard> {
         while let Some(kind) = draft.upload_kind() {
             let path = draft.path();
             draft.mark_complete(trigger).await;
@@ -36,7 +36,7 @@ impl SavePipeline {
     }
 
     /// Waits for the `chmod` of a saved file on other nodes, and takes over what they have changed.
-    pub(super) async fn claim_metadata(&self, draft: &Draft) -> Option<MoveGuard> {
+    pub(super) async fn claim_metadata(&self, draft: &Draft) -> Option<NameGuard> {
         let claim = self.coordinator.claim(Change::Update(&draft.path())).await.ok().flatten();
         self.versions.try_follow(draft.number).await;
         claim

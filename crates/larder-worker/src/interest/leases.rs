@@ -15,7 +15,7 @@ const MARGIN_MIN: Duration = Duration::from_secs(60);
 pub(super) const RESPONSE_AGE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
-struct Lease {
+struct InterestLease {
     /// From when on this node has been told of all changes.
     since: Duration,
     until: Duration,
@@ -27,7 +27,7 @@ struct Lease {
 
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    by_topic: HashMap<Topic, Lease>,
+    by_topic: HashMap<Topic, InterestLease>,
     swept: Duration,
 }
 
@@ -63,11 +63,11 @@ impl Leases {
         (since, until): (Duration, Duration),
         now: Duration,
     ) {
-        let new = Lease { since, until, used: now, released: 0 };
+        let new = InterestLease { since, until, used: now, released: 0 };
         let lease = self.by_topic.entry(topic).or_insert(new);
         if sequence >= lease.released {
             let since = if lease.until > now { lease.since } else { since };
-            *lease = Lease { since, until: until.max(lease.until), used: now, ..*lease };
+            *lease = InterestLease { since, until: until.max(lease.until), used: now, ..*lease };
         }
         if now > self.swept + RESPONSE_AGE_MAX {
             self.by_topic.retain(|_, lease| lease.until + RESPONSE_AGE_MAX > now);

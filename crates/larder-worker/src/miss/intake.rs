@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use larder_core::{Lease, MemoryBudget, PAGE_SIZE, PageIndex};
+use larder_core::{MemoryBudget, MemoryLease, PAGE_SIZE, PageIndex};
 use larder_pages::PageBytes;
 
 use super::fetch::ReceivedChunk;
@@ -23,7 +23,7 @@ pub(super) struct ChunkIntake<'a> {
     /// The unused part of the buffer that small chunks are copied into.
     buffer: BytesMut,
     remaining: usize,
-    lease: Option<Arc<Lease>>,
+    lease: Option<Arc<MemoryLease>>,
 }
 
 impl<'a> ChunkIntake<'a> {
@@ -32,7 +32,7 @@ impl<'a> ChunkIntake<'a> {
     }
 
     /// Leases memory for the next chunk. Call this before reading from the store.
-    pub(super) async fn reserve(&mut self) -> Arc<Lease> {
+    pub(super) async fn reserve(&mut self) -> Arc<MemoryLease> {
         if let Some(lease) = self.lease.as_ref().filter(|_| self.remaining > 0) {
             return Arc::clone(lease);
         }
@@ -58,7 +58,7 @@ impl<'a> ChunkIntake<'a> {
         &mut self,
         chunk: &mut Bytes,
         start: u64,
-        lease: Arc<Lease>,
+        lease: Arc<MemoryLease>,
     ) -> ReceivedChunk {
         let plenty = self.budget.used() <= self.budget.total() / 2;
         if plenty
@@ -81,7 +81,7 @@ impl<'a> ChunkIntake<'a> {
 pub(crate) struct CompletePage {
     pub(crate) index: PageIndex,
     pub(crate) bytes: PageBytes,
-    pub(crate) leases: Vec<Arc<Lease>>,
+    pub(crate) leases: Vec<Arc<MemoryLease>>,
 }
 
 /// Assembles received chunks into pages.
@@ -90,7 +90,7 @@ pub(crate) struct PageAssembler {
     end: u64,
     reached: u64,
     bytes: PageBytes,
-    leases: Vec<Arc<Lease>>,
+    leases: Vec<Arc<MemoryLease>>,
 }
 
 impl PageAssembler {

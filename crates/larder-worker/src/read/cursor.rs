@@ -10,8 +10,8 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt, stream::try_unfold};
 use larder_core::{
-    ByteRange, Clock, Error, FileContent, FileStatus, Lease, Path, Predictor, Result, SEGMENT_SIZE,
-    UnixMillis, page,
+    ByteRange, Clock, Error, FileContent, FileStatus, MemoryLease, Path, Predictor, Result,
+    SEGMENT_SIZE, UnixMillis, page,
 };
 use larder_pages::{AccessKind, Ownership, PageStore, RangePart, SegmentRead};
 use larder_protocol::wire::{
@@ -344,7 +344,7 @@ impl ReadCursor {
     }
 
     /// Truncates fetched bytes to the requested range and advances past them.
-    fn streamed_chunk(&mut self, mut bytes: Bytes, lease: Arc<Lease>) -> Chunk {
+    fn streamed_chunk(&mut self, mut bytes: Bytes, lease: Arc<MemoryLease>) -> Chunk {
         let rest = usize::try_from(self.rest.length()).unwrap_or(usize::MAX);
         bytes.truncate(rest);
         let length = bytes.len() as u64;

@@ -6,7 +6,8 @@ use std::{any::Any, convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use larder_core::{
-    ByteRange, Clock, ContentId, FileContent, Lease, MemoryBudget, PAGE_SIZE, PageIndex, Path, page,
+    ByteRange, Clock, ContentId, FileContent, MemoryBudget, MemoryLease, PAGE_SIZE, PageIndex,
+    Path, page,
 };
 use larder_pages::{ContentClass, NewPage, Ownership, PageBytes, PageStore};
 use tokio::sync::mpsc;
@@ -135,7 +136,8 @@ impl PageSink {
     }
 
     async fn copy_window(&self, pieces: Vec<Piece>, to: FileContent, window: ByteRange) {
-        let lease: Arc<Lease> = Arc::new(self.budget.acquire_for_fetch(window.length()).await);
+        let lease: Arc<MemoryLease> =
+            Arc::new(self.budget.acquire_for_fetch(window.length()).await);
         let pages = Arc::clone(&self.pages);
         let reading = tokio::task::spawn_blocking(move || assemble(&pages, &pieces, to));
         let writes = PendingWrites::new();

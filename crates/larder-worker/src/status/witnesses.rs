@@ -47,7 +47,7 @@ struct Revalidations {
     count: u32,
 }
 
-struct Witness {
+struct WitnessFile {
     path: Path,
     known: MetadataEntry,
 }
@@ -80,7 +80,7 @@ impl DirectoryWitnesses {
         if let Some(age) = witnesses.iter().find_map(|it| self.age_if_fresh(&mount, it)) {
             return Some(age);
         }
-        let Witness { path, known } = witnesses.into_iter().next()?;
+        let WitnessFile { path, known } = witnesses.into_iter().next()?;
         let now = self.clock.steady();
         // Listings do not outlast a restart, so only a witness may be able to bridge an outage.
         let has_fallback = mount.allows_stale(path.key.name(), now.since(known.checked_at));
@@ -105,22 +105,26 @@ impl DirectoryWitnesses {
     }
 
     /// Returns some files that were below `name` when they were last seen, the latest first.
-    fn witnesses(&self, name: &Path) -> Option<Vec<Witness>> {
+    fn witnesses(&self, name: &Path) -> Option<Vec<WitnessFile>> {
         let path_of = |key| Path::new(name.mount.clone(), key);
         let directory = path_of(Key::new(&format!("{}/", name.key)).ok()?);
         let latest = self.latest.get(&directory).and_then(|key| self.witness(path_of(key)));
         let first = self.meta.statuses(&name.mount, directory.key.as_str(), None, WITNESSES_MAX);
         let first =
-            first.ok()?.into_iter().map(|(key, known)| Witness { path: path_of(key), known });
-        Some(latest.into_iter().chain(first.filter(Witness::is_file)).collect())
+            first.ok()?.into_iter().map(|(key, known)| WitnessFile { path: path_of(key), known });
+        Some(latest.into_iter().chain(first.filter(WitnessFile::is_file)).collect())
     }
 
-    fn witness(&self, path: Path) -> Option<Witness> {
+    fn witness(&self, path: Path) -> Option<WitnessFile> {
         let known = self.stats.metadata.cached_metadata(&path)?;
-        Some(Witness { path, known }).filter(Witness::is_file)
+        Some(WitnessFile { path, known }).filter(WitnessFile::is_file)
     }
 
-    fn age_if_fresh(&self, mount: &Mount, Witness { path, known }: &Witness) -> Option<Duration> {
+    fn age_if_fresh(
+        &self,
+        mount: &Mount,
+        WitnessFile { path, known }: &WitnessFile,
+    ) -> Option<Duration> {
         let now = self.clock.steady();
         // The longer freshness of a table's files does not extend to its directories.
         let verdict = mount.verdict((Subject::File, path.key.name()), known.trusted_at(), now);
@@ -143,7 +147,7 @@ impl DirectoryWitnesses {
     }
 }
 
-impl Witness {
+impl WitnessFile {
     fn is_file(&self) -> bool {
         self.known.state.status().is_some() && self.path.key.version_id().is_none()
     }

@@ -19,7 +19,7 @@ use larder_protocol::wire::{
         PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
         WholeFileRequest, WorkerReport,
     },
-    move_lock::MoveGuard,
+    move_lock::NameGuard,
     prefetch::{PrefetchRequest, Prefetched},
     rename::Rename,
     service::{
@@ -238,11 +238,11 @@ impl WriteService for Worker {
         Ok(self.writer.copy_guard(request).await?.is_some())
     }
 
-    async fn lock_directories(&self, from: &Path, to: &Path) -> Result<MoveGuard> {
+    async fn lock_directories(&self, from: &Path, to: &Path) -> Result<NameGuard> {
         self.writer.locks.lock_directories(from, to).await
     }
 
-    async fn announce_rename(&self, step: Rename) -> Result<MoveGuard> {
+    async fn announce_rename(&self, step: Rename) -> Result<NameGuard> {
         self.renames.announce(step).await
     }
 

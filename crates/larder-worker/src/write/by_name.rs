@@ -9,7 +9,7 @@ use larder_core::{
     link::{EntryOperation, SymlinkEntry},
 };
 use larder_meta::PathState;
-use larder_protocol::wire::move_lock::MoveGuard;
+use larder_protocol::wire::move_lock::NameGuard;
 use larder_ufs::{ListRequest, ListStart};
 
 use super::{
@@ -36,7 +36,7 @@ impl Writer {
         }
         let mount = self.mounts.writable_mount(&path.mount)?;
         let this = Arc::clone(self);
-        let fence = MoveGuard::removal_fence();
+        let fence = NameGuard::removal_fence();
         run_to_completion(async move {
             let started = this.clock.timestamp();
             let cached = this.cached_origin(&mount, &call).await;

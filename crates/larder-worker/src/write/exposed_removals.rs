@@ -35,7 +35,7 @@ use larder_core::{
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        move_lock::{MoveGuard, MoveLock},
+        move_lock::{MoveLock, NameGuard},
         peer::{PeerOperation, PeerResponse},
     },
 };
@@ -87,7 +87,7 @@ pub(super) enum Reach {
 
 /// Protects writes until the removal has ended and this is dropped.
 pub(super) struct RemovalBarrier {
-    _guard: MoveGuard,
+    _guard: NameGuard,
     record: Option<RecordGuard>,
     flag: Option<Flag>,
 }
@@ -259,7 +259,7 @@ impl ExposedRemovals {
 }
 
 impl RemovalBarrier {
-    pub(super) fn new(guard: MoveGuard) -> Self {
+    pub(super) fn new(guard: NameGuard) -> Self {
         Self { _guard: guard, record: None, flag: None }
     }
 

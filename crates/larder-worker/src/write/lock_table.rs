@@ -20,7 +20,7 @@ pub(super) enum ChangeKind {
 
 /// The locks and the changes of one node.
 #[derive(Debug, Default)]
-pub(super) struct LockTable {
+pub(super) struct MoveLockTable {
     locks: Vec<HeldLock>,
     /// The changes in progress, by number.
     changes: HashMap<u64, RunningChange>,
@@ -45,7 +45,7 @@ struct RunningChange {
     files: Vec<String>,
 }
 
-impl LockTable {
+impl MoveLockTable {
     /// Takes or renews a lock. A lock for which `is_superseded` holds does not exclude it.
     pub(super) fn lock(
         &mut self,
@@ -144,9 +144,9 @@ mod tests {
 
     #[test]
     fn a_directory_lock_drains_the_changes_below_it_and_holds_back_new_ones() {
-        let mut table = LockTable::default();
+        let mut table = MoveLockTable::default();
         let rename = lock(MoveKind::Directory, "a/", "b/");
-        let begin = |table: &mut LockTable, file: &str, now| {
+        let begin = |table: &mut MoveLockTable, file: &str, now| {
             table.begin_change(ChangeKind::Write, &[file.into()], now)
         };
         let earlier = begin(&mut table, "a/x", LEASE.0).unwrap();
@@ -170,7 +170,7 @@ mod tests {
             (lock(Directory, "a/", "b/"), lock(Directory, "ab/", "c/"), false),
         ];
         for (first, second, is_excluded) in cases {
-            let mut table = LockTable::default();
+            let mut table = MoveLockTable::default();
             assert_eq!(table.lock(&first, LEASE, |_| false), LockReply::Granted);
             let is_refused = table.lock(&second, LEASE, |_| false) == LockReply::Refused;
             assert_eq!(is_refused, is_excluded, "{first:?} {second:?}");

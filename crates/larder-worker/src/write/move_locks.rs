@@ -27,14 +27,14 @@ use larder_core::{
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        move_lock::{LockReply, MoveGuard, MoveKind, MoveLock},
+        move_lock::{LockReply, MoveKind, MoveLock, NameGuard},
         peer::{PeerOperation, PeerResponse},
     },
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::lock_table::{ChangeKind, LockTable};
+use super::lock_table::{ChangeKind, MoveLockTable};
 use crate::{
     mount::{Mount, WorkerMounts},
     peers::{PeerRouter, TELL_WAIT_MAX},
@@ -57,7 +57,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Takes the locks of this node's moves, and applies those of all nodes to its changes.
 #[derive(Debug)]
 pub(crate) struct MoveLocks {
-    table: Mutex<LockTable>,
+    table: Mutex<MoveLockTable>,
     unlocked: Notify,
     /// When this process started.
     started: Duration,
@@ -110,7 +110,7 @@ impl MoveLocks {
         keys: &[Key],
         kind: ChangeKind,
     ) -> Result<Option<ChangeGuard>> {
-        if keys.is_empty() || MoveGuard::is_in_scope() {
+        if keys.is_empty() || NameGuard::is_in_scope() {
             return Ok(None);
         }
         // Later, a renewal has brought every barrier.
@@ -170,7 +170,7 @@ impl MoveLocks {
 
     /// Returns whether a change of `key` would have to wait for the rename of a directory.
     pub(super) fn is_renaming(&self, mount: &Mount, key: &Key) -> bool {
-        !MoveGuard::is_in_scope() && self.table.lock().must_wait(&mount.record.store_uri(key))
+        !NameGuard::is_in_scope() && self.table.lock().must_wait(&mount.record.store_uri(key))
     }
 
     /// Bars both names of a directory that is to be renamed.
@@ -178,7 +178,7 @@ impl MoveLocks {
         self: &Arc<Self>,
         from: &Path,
         to: &Path,
-    ) -> Result<MoveGuard> {
+    ) -> Result<NameGuard> {
         let mount = self.mounts.get(&from.mount)?;
         let began = self.clock.elapsed();
         while self.clock.elapsed() < began + LOCK_WAIT_MAX {
@@ -189,7 +189,7 @@ impl MoveLocks {
             };
             let nodes = self.router.peers(&mount).map(|it| it.reachable()).unwrap_or_default();
             if let Some(attempt) = waiting(Wait::Peer, self.try_lock(&lock, nodes)).await? {
-                return Ok(MoveGuard::new(attempt));
+                return Ok(NameGuard::new(attempt));
             }
             self.pause(began).await;
         }
@@ -206,8 +206,8 @@ impl MoveLocks {
         self: &Arc<Self>,
         lock: &MoveLock,
         nodes: Vec<WorkerId>,
-    ) -> Result<MoveGuard> {
-        waiting(Wait::Peer, self.try_lock(lock, nodes)).await.map(MoveGuard::new)
+    ) -> Result<NameGuard> {
+        waiting(Wait::Peer, self.try_lock(lock, nodes)).await.map(NameGuard::new)
     }
 
     /// Takes or renews a peer's lock. The peer keeps its own moves apart, so an earlier lock of the

@@ -19,7 +19,7 @@ use larder_core::{
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        move_lock::MoveGuard,
+        move_lock::NameGuard,
         peer::{PeerOperation, PeerResponse},
         rename::{Rename, RenameMessage, RenameStage},
     },
@@ -92,7 +92,7 @@ impl Renames {
     }
 
     /// Returns once the reachable mounts have applied a step.
-    pub(crate) async fn announce(self: &Arc<Self>, step: Rename) -> Result<MoveGuard> {
+    pub(crate) async fn announce(self: &Arc<Self>, step: Rename) -> Result<NameGuard> {
         let mount = self.resources.mounts.get(&step.from.mount)?;
         let nodes = match self.router.peers(&mount) {
             Some(peers) if step.is_directory() && step.stage != RenameStage::Removal => {
@@ -111,7 +111,7 @@ impl Renames {
         let announced = AnnouncedStep { renames: Arc::clone(self), id, _renewal: renewal };
         waiting(Wait::Peer, self.deliver(&message, nodes)).await?;
         while !self.apply(&message, Renamer::ThisNode).await {}
-        Ok(MoveGuard::new(announced))
+        Ok(NameGuard::new(announced))
     }
 
     /// Applies or renews a peer's step. Returns `false` if the listeners need more time.

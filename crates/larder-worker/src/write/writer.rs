@@ -11,7 +11,7 @@ use larder_meta::{MetaStore, PathState};
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        move_lock::{MoveGuard, MoveKind},
+        move_lock::{MoveKind, NameGuard},
         write::{Precondition, Removal, WriteRequest},
     },
 };
@@ -140,10 +140,10 @@ impl Writer {
             RemovalCondition::Unchanged(expected) => !mount.storage.validates(expected),
             RemovalCondition::None | RemovalCondition::JustSeen(_) => false,
         };
-        let is_in_directory_rename = MoveGuard::is_in_scope();
+        let is_in_directory_rename = NameGuard::is_in_scope();
         let keys = std::slice::from_ref(&path.key);
         let guard = self.locks.begin_change(&mount, keys, ChangeKind::Removal).await?;
-        let fence = MoveGuard::removal_fence();
+        let fence = NameGuard::removal_fence();
         run_to_completion(async move {
             let _guard = guard;
             let mut barrier = None;

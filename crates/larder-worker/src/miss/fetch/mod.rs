@@ -33,7 +33,8 @@ use std::{
 
 use bytes::Bytes;
 use larder_core::{
-    ByteRange, Error, FileContent, Lease, PAGE_SIZE, PageIndex, Result, page, request::SharedWork,
+    ByteRange, Error, FileContent, MemoryLease, PAGE_SIZE, PageIndex, Result, page,
+    request::SharedWork,
 };
 use larder_pages::{Ownership, PutOutcome};
 use larder_ufs::priority::{Priority, Urgency};
@@ -93,7 +94,7 @@ pub(crate) struct ReceivedChunk {
     pub(crate) start: u64,
     pub(crate) bytes: Bytes,
     /// The memory lease that covers these bytes.
-    pub(crate) lease: Arc<Lease>,
+    pub(crate) lease: Arc<MemoryLease>,
 }
 
 impl ReceivedChunk {
@@ -105,7 +106,7 @@ impl ReceivedChunk {
 /// Result of reading from a fetch at a position.
 pub(crate) enum FetchStep {
     /// Bytes starting at that position.
-    Bytes(Bytes, Arc<Lease>),
+    Bytes(Bytes, Arc<MemoryLease>),
     /// This fetch does not have the data: check the page store or start another fetch.
     Elsewhere,
     /// The fetch failed before reaching the requested position.
