@@ -168,7 +168,7 @@ impl MountLocks {
     /// Fails if no answer comes for 50 seconds.
     pub async fn is_locked_elsewhere(&self, targets: &[LockTarget]) -> Result<bool> {
         let Some(survey) = self.service.survey() else { return Ok(false) };
-        self.retry(|| self.test_registers(&survey, targets)).await
+        self.retry(|| self.is_locked_in_any_register(&survey, targets)).await
     }
 
     async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
@@ -304,7 +304,12 @@ impl MountLocks {
         })
     }
 
-    async fn test_registers(&self, survey: &Survey, targets: &[LockTarget]) -> Result<bool> {
+    /// Returns whether another session has a lock on one of `targets`, in any register.
+    async fn is_locked_in_any_register(
+        &self,
+        survey: &Survey,
+        targets: &[LockTarget],
+    ) -> Result<bool> {
         let mut by_root: BTreeMap<String, Vec<&LockTarget>> = BTreeMap::new();
         for target in targets {
             by_root.entry(self.domain_of(target).root).or_default().push(target);
@@ -317,7 +322,7 @@ impl MountLocks {
             }
             targets.iter().try_for_each(|it| self.check_domain(&domain, it))?;
             if self.known_obstacle(&domain).is_none()
-                && self.test_register(survey, domain, &targets).await?
+                && self.is_locked_in_register(survey, domain, &targets).await?
             {
                 return Ok(true);
             }
@@ -325,7 +330,8 @@ impl MountLocks {
         Ok(false)
     }
 
-    async fn test_register(
+    /// Returns whether another session in the register of `domain` has a lock on one of `targets`.
+    async fn is_locked_in_register(
         &self,
         survey: &Survey,
         domain: Domain,

@@ -159,7 +159,7 @@ impl Membership {
     }
 
     /// Enters the register with a footprint that covers `target`, unless the session has done so.
-    /// A new session that is denied that ends.
+    /// If the store denies the write, a session that was not in the register yet ends.
     pub(crate) async fn join(&self, target: &LockTarget) -> Result<()> {
         let is_covered = |it: &Footprint| it.covers(target);
         self.view.lock().footprint.widen(&Footprint::of(target));

@@ -209,7 +209,8 @@ impl NameTable {
         own.map(|it| it.used = now).is_some()
     }
 
-    /// Returns the next request of a call, which replaces its earlier ones.
+    /// Builds the request with which a call asks `session` for its claims. The request has a new
+    /// ticket, so the replies to earlier requests of the call no longer count.
     pub(super) fn ask(
         &mut self,
         id: CallId,

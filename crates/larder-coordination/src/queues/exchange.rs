@@ -77,7 +77,7 @@ pub struct QueueExchange {
     pub(super) announcing_turn: tokio::sync::Mutex<()>,
     /// Until when this node may lack announcements, which a previous process has received.
     pub(super) catch_up_end: Duration,
-    /// The nodes that have told this node the announcements that it may lack.
+    /// The nodes that have sent their announcements to this process since it started.
     asked: tokio::sync::Mutex<BTreeSet<u64>>,
     /// Whether a task repeats the announcements and reviews those of others.
     is_maintained: Mutex<bool>,

@@ -21,7 +21,7 @@ use crate::{
 /// How often a change starts again because another node has replaced the version that it copies.
 const STAGE_RETRIES_MAX: u32 = 2;
 
-/// What a change needs of the stored file.
+/// The kind of a change, which decides to which stored versions it may be applied.
 #[derive(Debug, Clone, Copy)]
 enum ChangeKind {
     /// It goes to the end of whatever the file has become.

@@ -46,7 +46,10 @@ impl SavePipeline {
         recalled
     }
 
-    /// The claim brings the draft up to date, and the permit keeps it so until its upload.
+    /// Queues a draft unless another node uses its file or directory, and returns whether it did.
+    ///
+    /// Taking the claim applies the edits of other nodes to the draft. The permit of its directory
+    /// then keeps those nodes out until the upload, so the claim can end.
     async fn enqueue_under_claim(&self, draft: &Arc<Draft>) -> bool {
         let _claim = match draft.is_queued() {
             true => None,

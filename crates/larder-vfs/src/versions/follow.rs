@@ -244,7 +244,7 @@ impl Versions {
                 .await;
             if let Some((_, Some(now))) = self.names.version_of(number)
                 && self.succession(path, found, &now) >= Succession::Edited
-                && (now.version == found.version || !self.is_still_stored(path, found).await)
+                && (now.version == found.version || !self.is_current_again(path, found).await)
             {
                 successor = self
                     .names
@@ -258,7 +258,7 @@ impl Versions {
 
     /// Returns whether `found` is the current version although an edit of it is known. An overwrite
     /// with the earlier content brings that version back.
-    async fn is_still_stored(&self, path: &Path, found: &FileStatus) -> bool {
+    async fn is_current_again(&self, path: &Path, found: &FileStatus) -> bool {
         let larder = Caller::larder();
         let request = StatRequest::with_user_metadata(path.clone());
         let current = Box::pin(self.namespace.filesystem.stat(&larder, request)).await;
