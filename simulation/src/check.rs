@@ -132,7 +132,7 @@ impl Checker<'_> {
                 let (oldest, _) = bounds.into_iter().max().unwrap_or_default();
                 let (_, of_names) = self.ages_of_mount();
                 let fresh_since = before(request.begin, of_names);
-                match history.may_be_stale(request, (fresh_since, *end), oldest) {
+                match history.may_be_stale(request, fresh_since, *end, oldest) {
                     true => Ok(()),
                     false => Err(Mismatch {
                         key: request.key,
@@ -169,7 +169,7 @@ impl Checker<'_> {
         let history = self.history;
         let (key, _) = answer;
         let commit = self.settings.layout.commit();
-        let reaches = |from, at| history.reaches((from, at), request.node, request.begin);
+        let reaches = |from, at| history.reaches(from, at, request.node, request.begin);
         let expired = before(request.begin, self.age_max(request, answer, end));
         let mut bounds = vec![(history.newest(key, expired), "rule 2, older than the freshness")];
         for other in &history.requests {
@@ -190,11 +190,7 @@ impl Checker<'_> {
                 && !matches!(request.operation, Operation::List(..))
                 && let Some(written) = history.states[commit].iter().find(|it| it.value == *value)
                 && written.writer.is_none()
-                && !history.may_miss_commit(
-                    request.node,
-                    (other.node, commit),
-                    (written.since, *at),
-                )
+                && !history.may_miss_commit(request.node, other.node, commit, written.since, *at)
             {
                 bounds.push((1, "rule 4, a file that a commit names is missing"));
             }

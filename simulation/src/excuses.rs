@@ -16,7 +16,8 @@ impl History {
     /// undisturbed at some moment in between.
     pub(crate) fn reaches(
         &self,
-        (from, since): (NodeIndex, Moment),
+        from: NodeIndex,
+        since: Moment,
         to: NodeIndex,
         until: Moment,
     ) -> bool {
@@ -55,8 +56,10 @@ impl History {
     pub(crate) fn may_miss_commit(
         &self,
         node: NodeIndex,
-        (reader, commit): (NodeIndex, &str),
-        (since, end): (Moment, Moment),
+        reader: NodeIndex,
+        commit: &str,
+        since: Moment,
+        end: Moment,
     ) -> bool {
         let asked = self.applied.iter().filter(|it| (since..end).contains(&it.at));
         let mut asked = asked.filter(|it| it.concerns(commit));
@@ -69,7 +72,8 @@ impl History {
     pub(crate) fn may_be_stale(
         &self,
         request: &Request,
-        (fresh_since, end): (Moment, Moment),
+        fresh_since: Moment,
+        end: Moment,
         oldest: usize,
     ) -> bool {
         // A copy, like a read, gives up on a file that is overwritten during each of its attempts.

@@ -108,7 +108,7 @@ impl Network {
         let to = to.0 as usize - 1;
         let (respond, mut responses) = mpsc::unbounded_channel();
         let is_dead = world.lock().nodes[from].views[to].is_dead;
-        watch(&world, (from, to), if is_dead { PROBE_DELAY_MS } else { DETECTION_MS }, &respond);
+        watch(&world, from, to, if is_dead { PROBE_DELAY_MS } else { DETECTION_MS }, &respond);
         transmit(&self.world, (from, to), to, respond, move |respond| {
             let Some(endpoint) = world.lock().nodes[to].endpoint.clone() else {
                 return fail(&world, 1, from, respond);
@@ -201,7 +201,8 @@ fn fail<T: Send + 'static>(world: &World, ms: u64, node: NodeIndex, respond: Res
 /// The failure detector: fails a request once its peer has been silent for `ms`.
 fn watch<T: Send + 'static>(
     world: &Arc<World>,
-    (from, to): (NodeIndex, NodeIndex),
+    from: NodeIndex,
+    to: NodeIndex,
     ms: u64,
     respond: &Responder<T>,
 ) {
@@ -219,7 +220,7 @@ fn watch<T: Send + 'static>(
         drop(state);
         match is_dead {
             true => fail(&later, 0, from, respond),
-            false => watch(&later, (from, to), DETECTION_MS, &respond),
+            false => watch(&later, from, to, DETECTION_MS, &respond),
         }
     });
 }

@@ -50,7 +50,8 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a node on the state in `directory`, with its wall clock `skew_ms` ahead.
     pub(crate) fn start(
-        (world, store): (&Arc<World>, &Arc<ModelStore>),
+        world: &Arc<World>,
+        store: &Arc<ModelStore>,
         node: NodeIndex,
         directory: &Path,
         skew_ms: i64,

@@ -126,7 +126,7 @@ impl Cluster {
         state.note("", format!("n{index} starts"));
         greet(&mut state, index);
         drop(state);
-        let node = Node::start((&self.world, &self.store), index, &directory, machine.skew_ms);
+        let node = Node::start(&self.world, &self.store, index, &directory, machine.skew_ms);
         let mut state = self.world.lock();
         (state.nodes[index].endpoint, state.nodes[index].is_member) =
             (Some(node.endpoint.clone()), true);

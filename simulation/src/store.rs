@@ -109,7 +109,8 @@ impl StoreClient {
     /// Applies `request` after a delay, and returns its result after another.
     async fn send<T: Send + 'static>(
         &self,
-        (method, key): (&'static str, &str),
+        method: &'static str,
+        key: &str,
         request: impl FnOnce(&ModelStore) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let store = Arc::clone(&self.store);
@@ -146,13 +147,13 @@ impl StoreClient {
 impl UnderStorage for StoreClient {
     async fn stat(&self, key: &Key) -> Result<FileStatus> {
         let owned = key.clone();
-        self.send(("HEAD", key.as_str()), move |store| store.stat(&owned)).await
+        self.send("HEAD", key.as_str(), move |store| store.stat(&owned)).await
     }
 
     async fn read(&self, key: &Key, span: RangeSpec, condition: &Condition) -> Result<ReadOutcome> {
         let owned = key.clone();
         let condition = condition.clone();
-        self.send(("GET", key.as_str()), move |store| store.read(&owned, span, &condition)).await
+        self.send("GET", key.as_str(), move |store| store.read(&owned, span, &condition)).await
     }
 
     async fn part(&self, _key: &Key, _number: u32) -> Result<Option<(FileStatus, PartInfo)>> {
@@ -162,7 +163,7 @@ impl UnderStorage for StoreClient {
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
         let owned = request.clone();
         let list = move |store: &ModelStore| ready(store.objects.list(&owned));
-        let mut page = self.send(("LIST", &format!("/{}", request.prefix)), list).await?;
+        let mut page = self.send("LIST", &format!("/{}", request.prefix), list).await?;
         page.entries.iter_mut().for_each(|it| it.status.version = version(it.status.length));
         Ok(page)
     }
@@ -174,7 +175,7 @@ impl UnderStorage for StoreClient {
         let node = self.node;
         let body: Vec<Bytes> = file.body.try_collect().await?;
         assert!(body.concat() == content(length), "the store gets the bytes that were written");
-        self.send(("PUT", key.as_str()), move |it| it.put(&owned, length, if_absent, node)).await
+        self.send("PUT", key.as_str(), move |it| it.put(&owned, length, if_absent, node)).await
     }
 
     async fn delete(&self, key: &Key) -> Result<()> {
@@ -184,7 +185,7 @@ impl UnderStorage for StoreClient {
             store.set(owned.as_str(), None, Some(node));
             Ok(())
         };
-        self.send(("DELETE", key.as_str()), delete).await
+        self.send("DELETE", key.as_str(), delete).await
     }
 
     async fn copy(
@@ -199,7 +200,7 @@ impl UnderStorage for StoreClient {
         let node = self.node;
         let if_absent = precondition == WritePrecondition::IfAbsent;
         let copy = move |it: &ModelStore| it.put(&owned, it.stat(&from)?.length, if_absent, node);
-        self.send(("COPY", to.as_str()), copy).await
+        self.send("COPY", to.as_str(), copy).await
     }
 
     fn uri(&self, key: &Key) -> String {

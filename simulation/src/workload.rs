@@ -259,7 +259,7 @@ pub(crate) async fn perform(
             };
         }
         Operation::List(current, is_recursive, max) => {
-            return list(files, keys, name, (current, is_recursive, max)).await;
+            return list(files, keys, name, current, is_recursive, max).await;
         }
         Operation::Stat | Operation::StatAtStore => {
             let now = matches!(operation, Operation::StatAtStore);
@@ -324,7 +324,9 @@ async fn list(
     files: &Filesystem,
     keys: &[&'static str],
     name: &'static str,
-    (current, is_recursive, max): (bool, bool, u32),
+    current: bool,
+    is_recursive: bool,
+    max: u32,
 ) -> Result<Answer> {
     let prefix = &name[..name.rfind('/').map_or(0, |slash| slash + 1)];
     let request = ListRequest::for_directory(&path(prefix), ListStart::Beginning);

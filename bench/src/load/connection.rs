@@ -53,7 +53,7 @@ impl Connection {
         self.stream.write_all(request)?;
         let (head, mut filled) = self.read_head()?;
         if is_chunked(&self.buffer[..head]) {
-            let (status, length) = self.read_chunks((head, filled), sink)?;
+            let (status, length) = self.read_chunks(head, filled, sink)?;
             let total = self.clock.elapsed() - start;
             return Ok(Reply { status, length, first_byte: total, total });
         }
@@ -86,7 +86,8 @@ impl Connection {
     /// in the buffer.
     fn read_chunks(
         &mut self,
-        (head, mut filled): (usize, usize),
+        head: usize,
+        mut filled: usize,
         mut sink: impl FnMut(&[u8]),
     ) -> Result<(u16, u64)> {
         while !self.buffer[head..filled].ends_with(b"0\r\n\r\n") {

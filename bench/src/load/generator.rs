@@ -68,7 +68,7 @@ impl Load<'_> {
         let parts: Vec<Result<LoadResult>> = thread::scope(|scope| {
             let next = &next;
             let clock = &clock;
-            let drive = |connection| move || self.drive(connection, next, (clock, start));
+            let drive = |connection| move || self.drive(connection, next, clock, start);
             let threads: Vec<_> =
                 open.into_iter().map(|connection| scope.spawn(drive(connection))).collect();
             let joined = threads.into_iter().map(|thread| {
@@ -93,7 +93,8 @@ impl Load<'_> {
         &self,
         mut connection: Connection,
         next: &AtomicUsize,
-        (clock, start): (&Clock, Duration),
+        clock: &Clock,
+        start: Duration,
     ) -> Result<LoadResult> {
         let mut part = LoadResult::default();
         loop {

@@ -24,7 +24,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     SETS.iter().try_for_each(|set| set.write(&files))?;
     let with = start(plan, &folder.path().join("with"), &files, "access_log.file = 'log'")?;
     let without = start(plan, &folder.path().join("without"), &files, "")?;
-    let rows = compare(plan, ("access-log", 1.03), [&with, &without], &files)?;
+    let rows = compare(plan, "access-log", 1.03, [&with, &without], &files)?;
     ensure!(fs::metadata(folder.path().join("with/log"))?.len() > 0, "nothing was logged");
     let missing = with.metric("larder_access_log_missing_lines_total")?;
     ensure!(missing == Some(0.0), "the access log dropped lines: {missing:?}");
@@ -34,7 +34,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 /// Compares the CPU time per request of two Larder instances.
 pub(super) fn compare(
     plan: &Plan,
-    (bench, goal): (&'static str, f64),
+    bench: &'static str,
+    goal: f64,
     [with, without]: [&Larder; 2],
     files: &Path,
 ) -> Result<Vec<Row>> {
@@ -44,7 +45,7 @@ pub(super) fn compare(
         let sides = [(&with, &requests[0]), (&without, &requests[1])].map(|(larder, requests)| {
             Side { pid: larder.server.pid(), address: larder.s3.address, requests }
         });
-        sides.iter().try_for_each(|side| verify(side.address, side.requests, (files, set)))?;
+        sides.iter().try_for_each(|side| verify(side.address, side.requests, files, set))?;
         let mut row = Row {
             bench,
             case: set.name(),

@@ -88,8 +88,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         rows.extend(setup.random(number, case, (rounds, reads))?);
     }
     setup.store.proxy.set_pace(&REMOTE)?;
-    rows.push(setup.sequential(FrontEnd::S3, (0, rounds), sequential_size)?);
-    rows.push(setup.sequential(FrontEnd::Mount, (rounds, rounds), sequential_size)?);
+    rows.push(setup.sequential(FrontEnd::S3, 0, rounds, sequential_size)?);
+    rows.push(setup.sequential(FrontEnd::Mount, rounds, rounds, sequential_size)?);
     Ok(rows)
 }
 
@@ -148,7 +148,8 @@ impl Setup {
     fn sequential(
         &self,
         front_end: FrontEnd,
-        (first, rounds): (usize, usize),
+        first: usize,
+        rounds: usize,
         size: u64,
     ) -> Result<Row> {
         let by = if front_end == FrontEnd::S3 { "by S3" } else { "on the mount" };

@@ -64,7 +64,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         Side::start(baseline, folder.path().join("baseline"), &files)?,
     ];
     let servers = sides.each_ref().map(|side| &side.larder);
-    let mut rows = access_log::compare(plan, ("baseline", GOAL), servers, &files)?;
+    let mut rows = access_log::compare(plan, "baseline", GOAL, servers, &files)?;
     for (case, read) in [
         ("mount: open, read and close of 100 KiB", MountRead::WholeFile(SETS[1])),
         ("mount: open, read and close of 4 KiB", MountRead::WholeFile(SETS[2])),

@@ -185,7 +185,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         let paths: Vec<String> = set.paths().map(|path| format!("case{number}/{path}")).collect();
         let mut cold: VecDeque<String> = paths.into();
         for network in NETWORKS {
-            rows.extend(run_case(&setup, (case, network), &mut cold, rounds)?);
+            rows.extend(run_case(&setup, case, network, &mut cold, rounds)?);
         }
     }
     Ok(rows)
@@ -284,7 +284,8 @@ fn start_setup(plan: &Plan, folder: &Path, origin: &Origin) -> Result<Setup> {
 
 fn run_case(
     setup: &Setup,
-    (case, network): (Case, NetworkProfile),
+    case: Case,
+    network: NetworkProfile,
     cold: &mut VecDeque<String>,
     rounds: usize,
 ) -> Result<Vec<Row>> {

@@ -40,7 +40,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
             address: nginx.address,
             requests: &requests,
         });
-        rows.extend(compare(plan, ("noise", &set.name()), sides, (Some(0.9), None))?);
+        rows.extend(compare(plan, "noise", &set.name(), sides, Some(0.9), None)?);
     }
     Ok(rows)
 }

@@ -39,8 +39,8 @@ impl Peer {
     pub(super) fn all(plan: &Plan, store: &RemoteStore) -> Result<Vec<Self>> {
         let mut peers = vec![Self::S3fs, Self::Rclone];
         if juicefs::is_installed() {
-            let bucket = (&store.endpoint(), BUCKET);
-            let volume = Volume::import(&store.files, bucket, plan.scratch_folder()?)?;
+            let volume =
+                Volume::import(&store.files, &store.endpoint(), BUCKET, plan.scratch_folder()?)?;
             store.preload(&format!("{}/", juicefs::VOLUME))?;
             peers.push(Self::JuiceFs(volume));
         }

@@ -93,14 +93,14 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     sides.push((LOCAL.into(), folder.to_owned()));
     if juicefs::is_installed() {
-        let volume = Volume::create((&store, BUCKET), plan.scratch_folder()?)?;
+        let volume = Volume::create(&store, BUCKET, plan.scratch_folder()?)?;
         peer = Some((volume.mount(&store, folder, &[])?, volume));
         sides.push((JUICEFS.into(), folder.join(JUICEFS)));
     }
     let mut rows = Vec::new();
     for (case, workload, limits) in CASES {
         let times = plan.take_turns(&sides, |side, round| workload.run(side, round, &archive))?;
-        rows.extend(compare((case, workload, limits), &sides, &times));
+        rows.extend(compare(case, workload, limits, &sides, &times));
     }
     // Shut down the clients before their store.
     drop((nodes, peer));
@@ -109,7 +109,9 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 
 /// Compares the first side with each other one, and the old kernel with the local disk.
 fn compare(
-    (case, workload, limits): (&str, Workload, Option<Limits>),
+    case: &str,
+    workload: Workload,
+    limits: Option<Limits>,
     sides: &[(String, PathBuf)],
     times: &[Vec<f64>],
 ) -> Vec<Row> {

@@ -87,7 +87,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         let mut mount = row(case, "ms, longest read on the mount", bound);
         let mut s3 = row(case, "ms, longest S3 request", bound);
         for _ in 0..plan.rounds() {
-            let (read, request) = observe(&mut larder, &file, &files, (event, broken_max))?;
+            let (read, request) = observe(&mut larder, &file, &files, event, broken_max)?;
             mount.larder.push(read.as_secs_f64() * 1e3);
             s3.larder.push(request.as_secs_f64() * 1e3);
         }
@@ -133,7 +133,8 @@ fn observe(
     larder: &mut Larder,
     file: &File,
     originals: &Path,
-    (event, broken_max): (Event, usize),
+    event: Event,
+    broken_max: usize,
 ) -> Result<(Duration, Duration)> {
     let large = fs::read(originals.join("large"))?;
     let small = fs::read(originals.join("small"))?;

@@ -36,5 +36,5 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let output = with.command().args(["keys", "rotate", "500"]).output()?.stdout;
     fs::write(&credentials, String::from_utf8(output)?.replace("[500]", "[default]"))?;
     with.s3.keys = S3Credentials::from_file(&credentials)?;
-    compare(plan, ("rights", 1.02), [&with, &without], &files)
+    compare(plan, "rights", 1.02, [&with, &without], &files)
 }

@@ -85,19 +85,20 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let mut run = |name: String, requests: &[PreparedRequest], bounds| {
         let ours = Side { pid: larder.server.pid(), address: larder.s3.address, requests };
         let theirs = Side { pid: nginx.server.pid(), address: nginx.address, requests };
-        compare(plan, ("s3-get", &name), [ours, theirs], bounds).map(|it| rows.extend(it))
+        let (floor, goal) = bounds;
+        compare(plan, "s3-get", &name, [ours, theirs], floor, goal).map(|it| rows.extend(it))
     };
     let cases = SETS.map(|set| (set, set.name(), prepare(&larder.s3, set)));
     let presigned = (SMALL, format!("{}, presigned", SMALL.name()), presign(&larder.s3, SMALL));
     for ((set, name, requests), (floor, goal)) in cases.into_iter().chain([presigned]).zip(SHARES) {
         let requests = requests?;
-        verify(larder.s3.address, &requests, (&bucket, set))?;
+        verify(larder.s3.address, &requests, &bucket, set)?;
         run(name, &requests, (Some(floor), Some(goal)))?;
     }
     for (set, goal) in SHUFFLED {
         let mut requests = presign(&larder.s3, set)?;
         let random = Random::seeded(set.size);
-        verify(larder.s3.address, &requests, (&bucket, set))?;
+        verify(larder.s3.address, &requests, &bucket, set)?;
         requests.sort_by_cached_key(|_| random.next());
         let name = format!("{} files of {}, presigned, in random order", set.count, set.name());
         run(name, &requests, (None, Some(goal)))?;
@@ -111,9 +112,11 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 /// Measures the work per CPU second of both sides, in alternating order.
 pub(super) fn compare(
     plan: &Plan,
-    (bench, case): (&'static str, &str),
+    bench: &'static str,
+    case: &str,
     sides: [Side<'_>; 2],
-    (floor, goal): (Option<f64>, Option<f64>),
+    floor: Option<f64>,
+    goal: Option<f64>,
 ) -> Result<Vec<Row>> {
     let row = |figure| Row { bench, case: case.to_owned(), figure, ..Row::default() };
     let bound = floor.map(Bound::AtLeast);
@@ -172,7 +175,8 @@ fn presign(signer: &Signer, set: FileSet) -> Result<Vec<PreparedRequest>> {
 pub(super) fn verify(
     address: SocketAddr,
     requests: &[PreparedRequest],
-    (bucket, set): (&Path, FileSet),
+    bucket: &Path,
+    set: FileSet,
 ) -> Result<()> {
     let mut connection = Connection::open(address)?;
     for _ in 0..2 {

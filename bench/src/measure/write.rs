@@ -94,7 +94,7 @@ impl Setup {
     }
 
     /// Uploads `count` objects with PUT. Returns megabytes per second.
-    fn put(&self, route: Route, directory: &str, (size, count): (usize, usize)) -> Result<f64> {
+    fn put(&self, route: Route, directory: &str, size: usize, count: usize) -> Result<f64> {
         let (signer, bucket) = self.target(route);
         let body = body(size);
         let put = |at| signer.put(&format!("/{bucket}/{directory}/{at:05}"), &body);
@@ -155,14 +155,14 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         let bound = is_bounded.then_some(Bound::AtLeast(FLOOR));
         for (size, count) in [(MIB, 64), (100 << 10, 256)] {
             let case = format!("PUT of {} KiB x {CONNECTIONS}, {name}", size >> 10);
-            let put = |route, directory: &str| setup.put(route, directory, (size, count));
-            rows.push(compare((case, bound), put)?);
+            let put = |route, directory: &str| setup.put(route, directory, size, count);
+            rows.push(compare(case, bound, put)?);
         }
         let case = format!("{} MiB in parts, {name}", PART * parts / MIB);
         let upload = |route, directory: &str| setup.upload(route, directory, parts);
-        rows.push(compare((case, bound), upload)?);
+        rows.push(compare(case, bound, upload)?);
     }
-    rows.extend(measure_mount(&setup, &mount.join(MOUNT), (small, long), REMOTE)?);
+    rows.extend(measure_mount(&setup, &mount.join(MOUNT), small, long, REMOTE)?);
     let peak = peak_memory(setup.larder.server.pid())?;
     let case = "after all writes".into();
     let figure = "peak memory, MiB";
@@ -176,12 +176,13 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 fn measure_mount(
     setup: &Setup,
     mount: &Path,
-    (small, long): (usize, usize),
+    small: usize,
+    long: usize,
     pace: Throttle,
 ) -> Result<Vec<Row>> {
     setup.proxy.set_pace(&pace)?;
     let files =
-        compare((format!("{small} files of 4 KiB on the mount, 20 ms"), None), |route, name| {
+        compare(format!("{small} files of 4 KiB on the mount, 20 ms"), None, |route, name| {
             let clock = Clock::system();
             let bytes = body(4 << 10);
             if route == Route::Larder {
@@ -199,7 +200,8 @@ fn measure_mount(
             Ok(megabytes(small * bytes.len(), clock.elapsed()))
         })?;
     let in_order = compare(
-        (format!("{} MiB in order on the mount, 20 ms", long / MIB), None),
+        format!("{} MiB in order on the mount, 20 ms", long / MIB),
+        None,
         |route, name| {
             if route == Route::Store {
                 return setup.upload(route, name, long / PART);
@@ -219,7 +221,8 @@ fn measure_mount(
 
 /// Measures megabytes per second through Larder and directly to the store, in alternating order.
 fn compare(
-    (case, bound): (String, Option<Bound>),
+    case: String,
+    bound: Option<Bound>,
     write: impl Fn(Route, &str) -> Result<f64>,
 ) -> Result<Row> {
     let goal = Some(Bound::AtLeast(GOAL));

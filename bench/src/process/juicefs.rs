@@ -41,7 +41,7 @@ pub fn is_installed() -> bool {
 impl Volume {
     /// Copies `files`. The blocks are written below that directory, and read from `bucket`, which
     /// must serve it.
-    pub fn import(files: &Path, (store, bucket): (&Store, &str), folder: TempDir) -> Result<Self> {
+    pub fn import(files: &Path, store: &Store, bucket: &str, folder: TempDir) -> Result<Self> {
         let volume = Self::start_redis(folder)?;
         let source = format!("{}/", files.display());
         let url = &volume.url;
@@ -53,7 +53,7 @@ impl Volume {
     }
 
     /// Creates an empty volume in `bucket`.
-    pub fn create((store, bucket): (&Store, &str), folder: TempDir) -> Result<Self> {
+    pub fn create(store: &Store, bucket: &str, folder: TempDir) -> Result<Self> {
         let volume = Self::start_redis(folder)?;
         let bucket = bucket_option(store, bucket);
         volume.run(store, &["format", "--storage=s3", &bucket, &volume.url, VOLUME])?;

@@ -39,7 +39,7 @@ impl Nginx {
     fn run(folder: &Path, http_block: &str, server_block: &str) -> Result<Self> {
         let address = free_address()?;
         let config = folder.join("nginx.conf");
-        fs::write(&config, configuration(folder, address, (http_block, server_block)))?;
+        fs::write(&config, configuration(folder, address, http_block, server_block))?;
         let mut command = Command::new(BINARY);
         command.arg("-p").arg(folder).arg("-c").arg(&config);
         let mut server = Server::start("nginx", &mut command, folder)
@@ -54,7 +54,8 @@ impl Nginx {
 fn configuration(
     folder: &Path,
     address: SocketAddr,
-    (http_block, server_block): (&str, &str),
+    http_block: &str,
+    server_block: &str,
 ) -> String {
     let folder = folder.display();
     format!(

@@ -88,7 +88,7 @@ impl Forwarder {
             remove_range(upstream.headers_mut());
         }
         match self.client.request(upstream).await {
-            Ok(reply) => Ok(self.client_response(reply, action, (record, reset))),
+            Ok(reply) => Ok(self.client_response(reply, action, record, reset)),
             Err(error) => {
                 let text = format!("request to the origin failed: {error}\n");
                 let reply = synthetic_response(502, &text, None);
@@ -140,7 +140,8 @@ impl Forwarder {
         &self,
         reply: Response<Incoming>,
         action: Option<Action>,
-        (record, reset): (Arc<Record>, ResetMark),
+        record: Arc<Record>,
+        reset: ResetMark,
     ) -> Reply {
         let (mut head, body) = reply.into_parts();
         strip(&mut head.headers);

@@ -62,7 +62,7 @@ impl Namespace {
         let reply =
             match caller.is_incidental_lookup(&request.path.mount, request.path.key.as_str()) {
                 true => access.record_result(self.worker.fetch_status(request).await)?,
-                false => self.delegated.authorized_status((caller, &mut access), request).await?,
+                false => self.delegated.authorized_status(caller, &mut access, request).await?,
             };
         access.record_version(&reply.status, reply.outcome);
         Ok(reply)

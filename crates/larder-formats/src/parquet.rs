@@ -41,7 +41,7 @@ pub(crate) fn check(file: &mut RangeReader) -> ParseResult {
     let mut is_signed = false;
     let mut bytes = 0_u64;
     let mut is_elsewhere = false;
-    walk(file, (STRUCT, 0), &mut Vec::new(), &mut |path, value| {
+    walk(file, STRUCT, 0, &mut Vec::new(), &mut |path, value| {
         match (path, value) {
             ([2, 4], ThriftValue::Text(_)) => has_schema = true,
             ([3], ThriftValue::Number(_)) => has_rows = true,
@@ -69,7 +69,7 @@ pub(crate) fn check(file: &mut RangeReader) -> ParseResult {
 pub(crate) fn columns(file: &mut RangeReader) -> ParseResult<Vec<String>> {
     seek_to_footer(file)?.ok_or("footer is encrypted")?;
     let mut schema = SchemaBuilder::default();
-    walk(file, (STRUCT, 0), &mut Vec::new(), &mut |path, value| match path {
+    walk(file, STRUCT, 0, &mut Vec::new(), &mut |path, value| match path {
         [2, path @ ..] => schema.visit(path, value),
         _ => Ok(()),
     })?;
@@ -111,7 +111,8 @@ type Visitor<'a> = dyn FnMut(&[i64], ThriftValue<'_>) -> ParseResult + 'a;
 /// length bounds the work.
 pub(crate) fn walk(
     file: &mut RangeReader,
-    (kind, depth): (u64, usize),
+    kind: u64,
+    depth: usize,
     path: &mut Vec<i64>,
     visit: &mut Visitor<'_>,
 ) -> ParseResult {
@@ -129,14 +130,14 @@ pub(crate) fn walk(
         9 | 10 => {
             let head = file.read_uint(1)?;
             let count = if head >> 4 == 15 { varint(file)? } else { head >> 4 };
-            (0..count).try_for_each(|_| walk(file, (head & 15, depth + 1), path, visit))
+            (0..count).try_for_each(|_| walk(file, head & 15, depth + 1, path, visit))
         }
         // Maps.
         11 => {
             let count = varint(file)?;
             let kinds = file.read_uint(count.min(1))?;
             let mut all = (0..count).flat_map(|_| [kinds >> 4, kinds & 15]);
-            all.try_for_each(|kind| walk(file, (kind, depth + 1), path, visit))
+            all.try_for_each(|kind| walk(file, kind, depth + 1, path, visit))
         }
         STRUCT => {
             let mut field = 0_i64;
@@ -148,7 +149,7 @@ pub(crate) fn walk(
                 path.push(field);
                 match head & 15 {
                     truth @ (1 | 2) => visit(path, ThriftValue::Number((truth == 1).into()))?,
-                    kind => walk(file, (kind, depth + 1), path, visit)?,
+                    kind => walk(file, kind, depth + 1, path, visit)?,
                 }
                 path.pop();
             }

@@ -32,7 +32,7 @@ pub(crate) fn ranges(
     let tail = length.saturating_sub(TAIL_LENGTH).min(file.position);
     let ranges = vec![ByteRange::new(0, 4), ByteRange::new(tail, length)];
     let mut finder = RangeFinder { ranges, ..RangeFinder::default() };
-    walk(file, (STRUCT, 0), &mut Vec::new(), &mut |path, value| match path {
+    walk(file, STRUCT, 0, &mut Vec::new(), &mut |path, value| match path {
         [2, path @ ..] => finder.visit_schema(path, &value, is_wanted),
         [4, path @ ..] => finder.visit_row_group(path, &value),
         _ => Ok(()),

@@ -62,7 +62,7 @@ journal_field!(struct MountRecord { mountpoint, options, mounted, init, init_rep
 
 impl MountRecord {
     pub(crate) fn write(&self, journal: &MountJournal) -> Slot {
-        journal.put((RecordKind::Mount, 0), 0, |out| self.encode(out))
+        journal.put(RecordKind::Mount, 0, 0, |out| self.encode(out))
     }
 
     pub(crate) fn take_from(records: &mut Records) -> Result<(Self, Slot)> {

@@ -88,7 +88,8 @@ impl BareMountpoint {
     /// `mountpoint` is another place.
     pub fn inherit(
         mountpoint: &Path,
-        (kept, directory): (&Path, OwnedFd),
+        kept: &Path,
+        directory: OwnedFd,
         node: String,
     ) -> Option<Self> {
         let path = mountpoint::absolute(mountpoint).ok().filter(|it| it == kept)?;

@@ -141,9 +141,7 @@ impl FuseFrontEnd {
         let adopted = MountJournal::open(journal.into()).and_then(|(journal, mut records)| {
             let (record, slot) = MountRecord::take_from(&mut records)?;
             let adopted = match mount.clone() {
-                Some(mount) => {
-                    Self::resume(&builder, mount, (&record, slot), (&journal, &mut records))
-                }
+                Some(mount) => Self::resume(&builder, mount, &record, slot, &journal, &mut records),
                 None => {
                     mount = find(record.mountpoint().to_owned());
                     Err(Error::not_found("it is not mounted at the configured mount point"))
@@ -175,7 +173,7 @@ impl FuseFrontEnd {
             None
         });
         let journal = journal.unwrap_or_default();
-        let server = builder.build((&mount.device, &mount.line), &journal, None)?;
+        let server = builder.build(&mount.device, &mount.line, &journal, None)?;
         let recovery = server.vfs.recover()?;
         let session = IdleSession::negotiate(server.clone(), builder.settings, &init);
         let session = session.map_err(session_error)?;
@@ -189,15 +187,17 @@ impl FuseFrontEnd {
         let replied = rustix::io::write(&mount.device, &record.init_reply);
         replied.map_err(|errno| session_error(errno.into()))?;
         raise_read_ahead(&mount.line.device);
-        Self::serve(builder, mount, (server, session), recovery, (&journal, record.write(&journal)))
+        Self::serve(builder, mount, server, session, recovery, &journal, record.write(&journal))
     }
 
     /// Restores the state of a previous process, and starts to serve its mount.
     fn resume(
         builder: &ServerBuilder<'_>,
         mount: KernelMount,
-        (record, slot): (&MountRecord, Slot),
-        (journal, records): (&MountJournal, &mut Records),
+        record: &MountRecord,
+        slot: Slot,
+        journal: &MountJournal,
+        records: &mut Records,
     ) -> Result<Self> {
         record.check_options(builder.options())?;
         if mount.line.source != builder.settings.view.source() {
@@ -219,7 +219,7 @@ impl FuseFrontEnd {
                 "requests may be unanswered, and only Linux 6.9 or later can resend them",
             ));
         }
-        let server = builder.build((&mount.device, &mount.line), journal, Some(record))?;
+        let server = builder.build(&mount.device, &mount.line, journal, Some(record))?;
         let session = IdleSession::negotiate(server.clone(), builder.settings, &record.init);
         let session = session.map_err(session_error)?;
         if !negotiate::is_same_agreement(&session.init_reply, &record.init_reply) {
@@ -238,15 +238,17 @@ impl FuseFrontEnd {
             );
         }
         slot.set_counter(0);
-        Self::serve(builder, mount, (server, session), recovery, (journal, slot))
+        Self::serve(builder, mount, server, session, recovery, journal, slot)
     }
 
     fn serve(
         builder: &ServerBuilder<'_>,
         KernelMount { mountpoint, line, device }: KernelMount,
-        (server, session): (FuseServer, IdleSession),
+        server: FuseServer,
+        session: IdleSession,
         recovery: Option<Recovery>,
-        (journal, record): (&MountJournal, Slot),
+        journal: &MountJournal,
+        record: Slot,
     ) -> Result<Self> {
         let vfs = Arc::downgrade(&server.vfs);
         let connection = Arc::downgrade(&device);

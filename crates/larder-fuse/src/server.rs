@@ -191,7 +191,7 @@ impl Filesystem for FuseServer {
         reply: ReplyDirectory,
     ) {
         let (vfs, request) = self.begin(req);
-        let work = async move { vfs.read_directory(request, (ino.0, fh.0), offset).await };
+        let work = async move { vfs.read_directory(request, ino.0, fh.0, offset).await };
         let call = FuseOperation("readdir").by(request);
         self.executor.run(call, METADATA_TIMEOUT, work, reply_directory(reply));
     }
@@ -205,7 +205,7 @@ impl Filesystem for FuseServer {
         reply: ReplyDirectoryPlus,
     ) {
         let (vfs, request) = self.begin(req);
-        let work = async move { vfs.read_directory(request, (ino.0, fh.0), offset).await };
+        let work = async move { vfs.read_directory(request, ino.0, fh.0, offset).await };
         let call = FuseOperation("readdirplus").by(request);
         self.executor.run(call, METADATA_TIMEOUT, work, reply_directory_plus(reply));
     }
@@ -322,7 +322,7 @@ impl Filesystem for FuseServer {
         let work = async move {
             match kind {
                 InodeKind::File => vfs.make_file(request, &name, mode).await,
-                _ => vfs.make_special(request, &name, (kind, mode), rdev).await,
+                _ => vfs.make_special(request, &name, kind, mode, rdev).await,
             }
         };
         self.executor.run_mutation(FuseOperation("create").by(request), work, reply_entry(reply));

@@ -46,7 +46,8 @@ impl ServerBuilder<'_> {
     /// Builds a server with no inodes. An `adopted` mount keeps its capabilities.
     pub(crate) fn build(
         &self,
-        (device, line): (&Arc<Device>, &MountLine),
+        device: &Arc<Device>,
+        line: &MountLine,
         journal: &MountJournal,
         adopted: Option<&MountRecord>,
     ) -> Result<FuseServer> {

@@ -199,7 +199,7 @@ impl Database {
             };
         let mut puts = changes.values().filter(|change| matches!(change, PendingChange::Put(_)));
         let may_grow = puts.next().is_some();
-        self.write_in_chunks((table, changes), step, make, |trees, txn| {
+        self.write_in_chunks(table, changes, step, make, |trees, txn| {
             let (used, total) = trees.usage_in(txn)?;
             let fits = !may_grow || used <= total - total / RESERVE_DIVISOR;
             if fits { Ok(()) } else { Err(MdbError::MapFull.into()) }
@@ -217,7 +217,7 @@ impl Database {
         let make = |tree: &Tree, txn: &mut RwTxn<'_>, key: &[u8], _: &PendingChange| {
             tree.delete(txn, key).map(drop)
         };
-        self.write_in_chunks((table, changes), step, make, |_, _| Ok(()))
+        self.write_in_chunks(table, changes, step, make, |_, _| Ok(()))
     }
 
     /// Records on disk that this process run modifies files of `mount`, so that its entries are
@@ -267,7 +267,8 @@ impl Database {
 
     fn write_in_chunks(
         &self,
-        (table, changes): (MetaTable, &BTreeMap<Vec<u8>, PendingChange>),
+        table: MetaTable,
+        changes: &BTreeMap<Vec<u8>, PendingChange>,
         step: usize,
         mut make: impl FnMut(&Tree, &mut RwTxn<'_>, &[u8], &PendingChange) -> heed::Result<()>,
         validate: impl Fn(&LmdbTrees, &RoTxn<'_>) -> heed::Result<()>,

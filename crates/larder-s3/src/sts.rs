@@ -127,7 +127,7 @@ fn assume(
             let now = state.filesystem.clock().now();
             let decision =
                 requester.key().map(|it| it.authorize_sts(action::ASSUME, role, &context, now));
-            enforce(state, caller, (action::ASSUME, role), decision.unwrap_or_default())?;
+            enforce(state, caller, action::ASSUME, role, decision.unwrap_or_default())?;
             session.assumed_by = Some((own.access_key_id, caller.address));
             session.assumed_over_tls = context.transport == Transport::Tls;
             Ok(key.credentials().clone())
@@ -158,7 +158,7 @@ fn permit_own_session(
     for (action, role) in [named, (action::ASSUME, &*key.name)] {
         let decision = key.authorize_sts(action, role, &context, now);
         if decision.is_explicit_deny() {
-            return enforce(state, caller, (action, role), decision);
+            return enforce(state, caller, action, role, decision);
         }
     }
     Ok(())
@@ -168,7 +168,8 @@ fn permit_own_session(
 fn enforce(
     state: &S3State,
     caller: &Caller,
-    (action, role): (&str, &str),
+    action: &str,
+    role: &str,
     decision: PolicyDecision,
 ) -> Result<(), ErrorReply> {
     let access = AccessRequest { action, mount: "role", scope: Scope::File(role) };

@@ -27,8 +27,10 @@ pub(crate) enum FileChange {
 
 /// Compares an entry of `view` with one of `store`, which may be a snapshot too.
 pub(crate) async fn detect_change(
-    (view, old): (&SnapshotView, &ManifestEntry),
-    (store, new): (&dyn UnderStorage, &ManifestEntry),
+    view: &SnapshotView,
+    old: &ManifestEntry,
+    store: &dyn UnderStorage,
+    new: &ManifestEntry,
 ) -> Result<FileChange> {
     if old.status.length != new.status.length {
         return Ok(FileChange::Content);
@@ -53,7 +55,7 @@ pub(crate) async fn detect_change(
         _ if now.length == 0 || now.version == old.status.version => true,
         Some(agree) => agree,
         None if names.iter().any(|it| it == "mtime") => false,
-        None => has_same_bytes((view, old), store, &now).await?,
+        None => has_same_bytes(view, old, store, &now).await?,
     };
     Ok(match is_same {
         true if names.is_empty() => FileChange::None,
@@ -63,7 +65,8 @@ pub(crate) async fn detect_change(
 }
 
 async fn has_same_bytes(
-    (view, old): (&SnapshotView, &ManifestEntry),
+    view: &SnapshotView,
+    old: &ManifestEntry,
     store: &dyn UnderStorage,
     now: &FileStatus,
 ) -> Result<bool> {

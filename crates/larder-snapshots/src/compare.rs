@@ -178,7 +178,7 @@ pub(crate) async fn diff(
             let (what, entry) = match pair {
                 DiffEntry::Removed(entry) => return Ok(Some(Difference::of("went", entry))),
                 DiffEntry::Added(entry) => ("came", entry),
-                DiffEntry::Both(then, now) => match detect_change((old, &then), (&**store, &now))
+                DiffEntry::Both(then, now) => match detect_change(old, &then, &**store, &now)
                     .boxed()
                     .await
                 {

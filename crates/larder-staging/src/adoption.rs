@@ -146,7 +146,7 @@ impl Drop for StateGuard<'_> {
         draft.leave_queue_if_done(state);
         if *is_changed && state.slot.is_some() {
             let encode = |out: &mut Vec<u8>| draft.snapshot(state).encode(out);
-            let slot = draft.staging.journal.put((RecordKind::Draft, draft.id), 0, encode);
+            let slot = draft.staging.journal.put(RecordKind::Draft, draft.id, 0, encode);
             state.slot = Some(slot);
         }
     }

@@ -127,7 +127,7 @@ impl Staging {
                 let room = if failure.is_none() { CONCURRENCY - copies.len() } else { 0 };
                 copies.extend(new.by_ref().take(room).map(|(from, status, earlier)| async move {
                     let copy =
-                        self.copy_one(caller, (journal, rename), (&from, status), earlier.as_ref());
+                        self.copy_one(caller, journal, rename, &from, status, earlier.as_ref());
                     let copied = copy.await;
                     (from.key, copied)
                 }));
@@ -147,8 +147,10 @@ impl Staging {
     pub async fn copy_one(
         &self,
         caller: &Grant,
-        (journal, rename): (&RenameJournal, &DirectoryRename),
-        (from, listed): (&Path, FileStatus),
+        journal: &RenameJournal,
+        rename: &DirectoryRename,
+        from: &Path,
+        listed: FileStatus,
         earlier: Option<&Receipt>,
     ) -> Result<Option<Receipt>> {
         let only_if = match earlier {
@@ -172,7 +174,7 @@ impl Staging {
             let Some(source) = self.current_status(caller, from).await? else { return Ok(None) };
             if (error.is_transient() || error.kind() == ErrorKind::AlreadyExists)
                 && let Some(copy) = self.current_status(caller, &request.to).await?
-                && self.are_equal(caller, (from, &source), (&request.to, &copy)).await?
+                && self.are_equal(caller, from, &source, &request.to, &copy).await?
             {
                 break Receipt { source, copy, dropped: Vec::new() };
             }
@@ -247,7 +249,7 @@ impl Staging {
     ) -> Result<()> {
         let sources = self.files_below(caller, &rename.from).await?;
         let copies = self.files_below(caller, &rename.to).await?;
-        let pairs = self.pairs(caller, (journal, rename), &sources, &copies).await?;
+        let pairs = self.pairs(caller, journal, rename, &sources, &copies).await?;
         let (removed, kept) =
             if rename.is_copied { (&rename.from, &copies) } else { (&rename.to, &sources) };
         let files = pairs.into_iter().filter_map(|pair| match rename.is_copied {
@@ -336,14 +338,15 @@ impl Staging {
     ) -> Result<Vec<Pair>> {
         let sources = self.files_below(caller, &rename.from).await?;
         let copies = self.files_below(caller, &rename.to).await?;
-        self.pairs(caller, (journal, rename), &sources, &copies).await
+        self.pairs(caller, journal, rename, &sources, &copies).await
     }
 
     /// Returns the files that both directories have, with what the receipts prove about them.
     async fn pairs(
         &self,
         caller: &Grant,
-        (journal, rename): (&RenameJournal, &DirectoryRename),
+        journal: &RenameJournal,
+        rename: &DirectoryRename,
         sources: &Listing,
         copies: &Listing,
     ) -> Result<Vec<Pair>> {
@@ -360,12 +363,12 @@ impl Staging {
                     let is_in_time = copy.modified.to_system_time() <= last;
                     let is_equal = source.modified <= copy.modified
                         && is_in_time
-                        && self.are_equal(caller, (&from, source), (&to, copy)).await?;
+                        && self.are_equal(caller, &from, source, &to, copy).await?;
                     let is_copied =
-                        is_equal || self.descends_from(caller, &to, (&from, source)).await?;
+                        is_equal || self.descends_from(caller, &to, &from, source).await?;
                     let is_outdated = !is_copied
                         && is_in_time
-                        && self.descends_from(caller, &from, (&to, copy)).await?;
+                        && self.descends_from(caller, &from, &to, copy).await?;
                     (is_copied, is_equal || is_outdated)
                 }
             };
@@ -383,7 +386,8 @@ impl Staging {
         &self,
         caller: &Grant,
         path: &Path,
-        (other, listed): (&Path, &FileStatus),
+        other: &Path,
+        listed: &FileStatus,
     ) -> Result<bool> {
         // A listing has neither ids nor lineages.
         let original = self.current_status(caller, other).await?;
@@ -401,8 +405,10 @@ impl Staging {
     pub async fn are_equal(
         &self,
         caller: &Grant,
-        (path, status): (&Path, &FileStatus),
-        (other_path, other): (&Path, &FileStatus),
+        path: &Path,
+        status: &FileStatus,
+        other_path: &Path,
+        other: &FileStatus,
     ) -> Result<bool> {
         if status.length != other.length {
             return Ok(false);

@@ -27,7 +27,8 @@ impl Draft {
     /// Fails if the staging disk fails, or the draft has lost its name.
     pub fn write(
         &self,
-        (offset, is_append): (Option<u64>, bool),
+        offset: Option<u64>,
+        is_append: bool,
         bytes: &[u8],
         now: SystemTime,
         begin: impl Fn(u64),

@@ -188,12 +188,7 @@ impl EditLog {
     }
 
     /// Returns the lineage after the changes that follow `saved` are applied to `base`.
-    pub(crate) fn next(
-        &self,
-        uri: &str,
-        (path, base): (&Path, &FileStatus),
-        saved: u64,
-    ) -> Lineage {
+    pub(crate) fn next(&self, uri: &str, path: &Path, base: &FileStatus, saved: u64) -> Lineage {
         let mut next = Lineage::of(uri, base);
         if next.serial == 0 {
             next.branch = self.seed as u32;

@@ -360,7 +360,7 @@ impl DraftState {
         if let Some((base, uri)) = self.target.stored().zip(self.edits.uri(&self.path)) {
             let lineage = match self.bytes.are_saved() {
                 true => Lineage::of(&uri, base),
-                false => self.edits.next(&uri, (&self.path, base), self.bytes.saved),
+                false => self.edits.next(&uri, &self.path, base, self.bytes.saved),
             };
             lineage.apply_to(&uri, &mut attributes);
             identity::inherit(&mut attributes, base);

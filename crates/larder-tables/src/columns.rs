@@ -46,7 +46,8 @@ impl Schema {
 /// Fails with `Corrupt` if the file has no valid footer, or an error from the store.
 pub async fn column_ranges(
     reader: &TableReader,
-    (path, status): (&Path, &FileStatus),
+    path: &Path,
+    status: &FileStatus,
     columns: &[ColumnId],
 ) -> Result<Vec<ByteRange>> {
     let columns = columns.to_vec();

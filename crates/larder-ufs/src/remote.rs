@@ -166,7 +166,7 @@ impl RemoteLocation {
             #[cfg(feature = "google")]
             RemoteBackend::Google => {
                 let bucket = self.authority.clone();
-                Google::new(rest, (endpoint, bucket), &config.s3, environment, uploader)
+                Google::new(rest, endpoint, bucket, &config.s3, environment, uploader)
             }
             #[cfg(feature = "azure")]
             RemoteBackend::Azure => Azure::new(
@@ -176,7 +176,7 @@ impl RemoteLocation {
                 uploader,
             ),
             RemoteBackend::Hub => {
-                Arc::new(Hub::new(rest, (endpoint, &self.authority), config, environment))
+                Arc::new(Hub::new(rest, endpoint, &self.authority, config, environment))
             }
             RemoteBackend::WebServer => {
                 prefix.clear();

@@ -184,7 +184,7 @@ impl OpenDirectory {
     }
 
     fn set_window(&self, journal: &MountJournal, window: Option<Arc<ListingWindow>>) {
-        let slot = journal.put((RecordKind::OpenDirectory, self.number), 0, |out| {
+        let slot = journal.put(RecordKind::OpenDirectory, self.number, 0, |out| {
             self.directory.encode(out);
             window.is_some().encode(out);
             window.iter().for_each(|window| window.encode(out));

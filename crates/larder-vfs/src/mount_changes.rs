@@ -74,8 +74,7 @@ impl Vfs {
 
     fn record_mount(&self, mount: CachedMount) -> (CachedMount, Slot) {
         let key = Inode::Directory(directory::root(mount.name.clone())).number();
-        let slot =
-            self.context.journal.put((RecordKind::Location, key), 0, |out| mount.encode(out));
+        let slot = self.context.journal.put(RecordKind::Location, key, 0, |out| mount.encode(out));
         (mount, slot)
     }
 

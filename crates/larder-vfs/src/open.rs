@@ -267,7 +267,7 @@ impl Vfs {
             if flags.contains(OFlags::DIRECT) { ReadMedium::Disk } else { ReadMedium::Memory };
         let medium = self.caches.kernel.supports_passthrough().then_some(medium);
         let is_passthrough = opening
-            .choose_mode(medium, |file| self.versions.may_expose(request, (number, path), file))
+            .choose_mode(medium, |file| self.versions.may_expose(request, number, path, file))
             .await;
         let Some(drafts) = drafts else { return Ok(opening) };
         // A later writer finds this reader in the table. An earlier one is found here.
@@ -299,7 +299,7 @@ impl Vfs {
         }
         opened?;
         let mut handle =
-            DraftHandle::new(&self.context.journal, (Arc::clone(draft), access), opener, grant);
+            DraftHandle::new(&self.context.journal, Arc::clone(draft), access, opener, grant);
         (handle.backing, handle.may_map_backing) = (backing, may_map_backing);
         handle.has_emptied = flags.contains(OFlags::TRUNC).into();
         let handle = Arc::new(handle);

@@ -163,7 +163,7 @@ impl Vfs {
         let number = request.id.number();
         let open = StaleOpen { thread, user, flags: flags.bits(), path };
         let slot =
-            self.context.journal.put((RecordKind::OpenRetry, number), 0, |out| open.encode(out));
+            self.context.journal.put(RecordKind::OpenRetry, number, 0, |out| open.encode(out));
         self.add_retry(number, open, slot, None);
     }
 

@@ -195,9 +195,8 @@ impl PendingRequests {
     }
 
     fn write(&self, id: RequestId, request: &mut PendingRequest) {
-        let name = (RecordKind::Request, id.number());
         let counter = request.slot.counter();
-        request.slot = self.journal.put(name, counter, |out| {
+        request.slot = self.journal.put(RecordKind::Request, id.number(), counter, |out| {
             request.subject.encode(out);
             request.moved.iter().for_each(|version| version.encode(out));
         });
@@ -266,7 +265,7 @@ mod tests {
     fn the_moved_version_follows_the_record_that_earlier_releases_wrote() {
         let first = first_process();
         let encoded = |out: &mut Vec<u8>| out.extend([1, 5]);
-        let _slot = first.journal.put((RecordKind::Request, FIRST.number()), 0, encoded);
+        let _slot = first.journal.put(RecordKind::Request, FIRST.number(), 0, encoded);
         let second = successor(&first);
         assert_eq!((second.repeated(AGAIN), second.moved(AGAIN)), (Some(5), None));
         second.record_moved(AGAIN, Some(Version::new("v1")));

@@ -64,7 +64,7 @@ impl Vfs {
         };
         if let Some(open) = &open
             && !open.has_reserve()
-            && let Some((bytes, is_cached)) = open.read_held((offset, length), is_buffered)
+            && let Some((bytes, is_cached)) = open.read_held(offset, length, is_buffered)
         {
             if is_cached {
                 self.names.inodes.set_has_pages(open.inode);
@@ -179,7 +179,7 @@ impl StoredRead {
 
     fn read_reserve(&self, into: &mut [u8]) -> Option<usize> {
         let open = self.vfs.handles.files.get(self.handle).ok()?;
-        let (bytes, _) = open.read_held((self.offset, into.len()), false)?;
+        let (bytes, _) = open.read_held(self.offset, into.len(), false)?;
         into[..bytes.len()].copy_from_slice(&bytes);
         Some(bytes.len())
     }

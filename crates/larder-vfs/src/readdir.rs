@@ -49,7 +49,8 @@ impl Vfs {
     pub async fn read_directory(
         self: &Arc<Self>,
         request: Request,
-        (inode, handle): (u64, u64),
+        inode: u64,
+        handle: u64,
         position: u64,
     ) -> Result<ReaddirPage> {
         let paths = self.names.lock_paths(Intent::Read, &[inode]).await;

@@ -45,7 +45,7 @@ impl Foundation {
         let inheritance = PageInheritance::new(resources, &metadata, &router);
         let interests = Interests::new(resources, listing, &router);
         let invalidator =
-            Invalidator::new(resources, listing, (&metadata, &rules), &replaced, &interests);
+            Invalidator::new(resources, listing, &metadata, &rules, &replaced, &interests);
         Self {
             metadata,
             router,

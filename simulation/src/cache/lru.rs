@@ -40,7 +40,8 @@ impl Lru {
     /// Reads or writes a range of a file. Returns whether a read takes a request to the store.
     pub(super) fn access(
         &mut self,
-        (version, length): (&Version, u64),
+        version: &Version,
+        length: u64,
         range: ByteRange,
         now: Duration,
     ) -> bool {

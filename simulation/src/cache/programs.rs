@@ -163,7 +163,7 @@ impl Thread<'_> {
         self.site.store.record_read(name);
         let has_waited = self.site.timer.now() >= began + LATENCY;
         let Books { lru, outcomes } = &mut *self.site.books();
-        let is_lru_miss = lru.access((&stored.version, stored.length), wanted, began);
+        let is_lru_miss = lru.access(&stored.version, stored.length, wanted, began);
         outcomes.entry(self.workload).or_default().record_read(has_waited, is_lru_miss);
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Thread<'_> {
         };
         let written = self.files.write(&Grant::internal(), request).await?;
         let Books { lru, outcomes } = &mut *self.site.books();
-        lru.access((&written.version, length), ByteRange::new(0, length), self.site.timer.now());
+        lru.access(&written.version, length, ByteRange::new(0, length), self.site.timer.now());
         outcomes.entry(self.workload).or_default().record_list();
         Ok(())
     }

@@ -133,7 +133,7 @@ impl Planner<'_> {
                 new.map(|it| Step::PutAtStore(it.clone(), length)).collect();
             preparation.extend(lists.then_some(Step::List(directory)));
             let steps = (0..2).flat_map(|_| self.shuffled(whole_reads(&files))).collect();
-            self.add("epochs", (day, 9), client, (preparation, steps));
+            self.add("epochs", day, 9, client, preparation, steps);
         }
     }
 
@@ -161,7 +161,7 @@ impl Planner<'_> {
                 let steps = ranges.into_iter().flat_map(|range| {
                     (day..day + span).flat_map(files).map(move |it| Step::Read(it, Some(range)))
                 });
-                self.add("queries", (day, 8 + query), client, (preparation, steps.collect()));
+                self.add("queries", day, 8 + query, client, preparation, steps.collect());
             }
         }
     }
@@ -174,11 +174,11 @@ impl Planner<'_> {
             let shards = |hour| (0..3).map(move |at| format!("checkpoints/{day}-{hour}/{at}.pt"));
             for hour in [10, 13, 16] {
                 let steps = shards(hour).map(|it| Step::Write(it, length)).collect();
-                self.add("checkpoints", (day, hour), client, (Vec::new(), steps));
+                self.add("checkpoints", day, hour, client, Vec::new(), steps);
             }
             let steps = shards(16).map(|it| Step::Read(it, None)).collect();
             let list = vec![Step::List("checkpoints".to_owned())];
-            self.add("checkpoints", (day, 17), client, (list, steps));
+            self.add("checkpoints", day, 17, client, list, steps);
         }
     }
 
@@ -196,7 +196,7 @@ impl Planner<'_> {
                 // The logarithm of the rank is uniform, as under Zipf's law.
                 let rank = || (count as f64).powf(self.random.below(1_000) as f64 / 1e3) as u64;
                 let steps = (0..200).map(|_| Step::Read(name(rank() - 1), None)).collect();
-                self.add(WEB, (day, hour), client, (std::mem::take(&mut preparation), steps));
+                self.add(WEB, day, hour, client, std::mem::take(&mut preparation), steps);
             }
         }
     }
@@ -221,10 +221,10 @@ impl Planner<'_> {
             night.extend(files(day).into_iter().map(|it| Step::PutAtStore(it, LENGTH)));
             night.extend(is_pinned.then(|| Step::Pin("nightly".to_owned(), 200 * LENGTH)));
             let loads = files(day).into_iter().filter(|_| is_pinned).map(Step::Load).collect();
-            self.add("nightly", (day, 5), client, (night, loads));
+            self.add("nightly", day, 5, client, night, loads);
             for hour in [6, 11, 15] {
                 let list = vec![Step::List("nightly".to_owned())];
-                self.add("nightly", (day, hour), client, (list, whole_reads(&files(day))));
+                self.add("nightly", day, hour, client, list, whole_reads(&files(day)));
             }
         }
     }
@@ -242,9 +242,11 @@ impl Planner<'_> {
             preparation.push(Step::List("backup".to_owned()));
             self.add(
                 "backup",
-                (day, 2),
+                day,
+                2,
                 client,
-                (std::mem::take(&mut preparation), whole_reads(&files)),
+                std::mem::take(&mut preparation),
+                whole_reads(&files),
             );
         }
     }
@@ -252,9 +254,11 @@ impl Planner<'_> {
     fn add(
         &mut self,
         workload: &'static str,
-        (day, hour): (u64, u64),
+        day: u64,
+        hour: u64,
         client: Client,
-        (preparation, steps): (Vec<Step>, Vec<Step>),
+        preparation: Vec<Step>,
+        steps: Vec<Step>,
     ) {
         // A week has passed since the cache was filled.
         let start = Duration::from_hours((7 + day) * 24 + hour)

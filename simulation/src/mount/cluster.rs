@@ -82,7 +82,7 @@ impl Cluster {
             fs::create_dir(&state).and(fs::create_dir(&staging)).expect("the directories are new");
             // A writer can take over a cache file only on the same file system.
             let staging = if settings.kernel.has_passthrough { state.clone() } else { staging };
-            Rc::new(Server::new(node, (&store, &network), &clock, (state, &staging)))
+            Rc::new(Server::new(node, &store, &network, &clock, state, &staging))
         };
         let nodes: Vec<_> = (0..settings.nodes).map(start).collect();
         nodes.iter().for_each(|node| node.remount());

@@ -184,8 +184,7 @@ impl Kernel {
                     .await?;
             }
             Call::Rename { from, to, replaces, is_by_writer } => {
-                self.rename((from, to), replaces, if is_by_writer { WRITER } else { OTHER })
-                    .await?;
+                self.rename(from, to, replaces, if is_by_writer { WRITER } else { OTHER }).await?;
             }
             Call::Symlink(path) => {
                 let name = self.unused(path).await?;
@@ -424,13 +423,13 @@ impl Kernel {
                 .server
                 .request(WRITER, async |vfs, request| {
                     let mut entries = Vec::new();
-                    vfs.read_directory(request, (inode, handle), position)
-                        .await?
-                        .fill_with_lookups(|name, next, entry| {
+                    vfs.read_directory(request, inode, handle, position).await?.fill_with_lookups(
+                        |name, next, entry| {
                             let is_full = entries.len() == ENTRIES_PER_REPLY;
                             entries.extend((!is_full).then(|| (name.to_owned(), next, entry.stat)));
                             is_full
-                        });
+                        },
+                    );
                     Ok(entries)
                 })
                 .await;
@@ -461,12 +460,7 @@ impl Kernel {
             .await
     }
 
-    async fn rename(
-        &mut self,
-        (from, to): (&str, &str),
-        replaces: bool,
-        thread: u32,
-    ) -> Result<()> {
+    async fn rename(&mut self, from: &str, to: &str, replaces: bool, thread: u32) -> Result<()> {
         let old = self.name(from).await?;
         let new = self.name(to).await?;
         let source = self.find_optional(&old).await?.ok_or(refusal(ErrorKind::NotFound))?;

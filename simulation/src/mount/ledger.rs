@@ -113,7 +113,8 @@ impl Ledger {
     /// Records that a request of `node` has left `data` at `name`.
     pub(crate) fn on_change(
         &mut self,
-        (node, change): (NodeIndex, Change),
+        node: NodeIndex,
+        change: Change,
         name: &str,
         data: &[u8],
         is_unguarded: bool,
@@ -158,7 +159,8 @@ impl Ledger {
     pub(crate) fn end_request(
         &mut self,
         node: NodeIndex,
-        (name, content): (Name, Option<Content>),
+        name: Name,
+        content: Option<Content>,
         outcome: Outcome,
     ) {
         self.nodes[node].drop_target((name, content.is_some()));

@@ -74,7 +74,7 @@ impl Run {
             Writer::Mount(node, ref calls) => {
                 let mut kernel = self.kernels[node].lock().await;
                 for call in calls {
-                    self.call((node, &mut kernel), *call).await?;
+                    self.call(node, &mut kernel, *call).await?;
                 }
             }
             Writer::Client(node, name, content) => {
@@ -82,7 +82,7 @@ impl Run {
                 self.cluster.store.lock().ledger.begin_request(node, name, content);
                 let result = self.cluster.nodes[node].change_on_client(name, content).await;
                 let outcome = self.outcome(&format!("the client of n{node}"), &result)?;
-                self.cluster.store.lock().ledger.end_request(node, (name, content), outcome);
+                self.cluster.store.lock().ledger.end_request(node, name, content, outcome);
             }
             Writer::Store(name, content) => {
                 self.cluster.note(format!("  {writer:?}"));
@@ -92,8 +92,8 @@ impl Run {
         Ok(())
     }
 
-    async fn call(&self, (node, kernel): (NodeIndex, &mut Kernel), call: Call) -> Checked {
-        self.remount_if_lost((node, kernel));
+    async fn call(&self, node: NodeIndex, kernel: &mut Kernel, call: Call) -> Checked {
+        self.remount_if_lost(node, kernel);
         let is_possible = match call {
             Call::Open(fd, ..) => kernel.descriptors[fd].is_none(),
             Call::Close(fd) | Call::Write(fd, ..) | Call::Sync(fd) => {
@@ -107,12 +107,12 @@ impl Run {
             let result = kernel.call(call).await;
             let outcome = self.outcome(&format!("n{node}"), &result)?;
             self.cluster.store.lock().ledger.end_call(node, call, outcome);
-            self.remount_if_lost((node, kernel));
+            self.remount_if_lost(node, kernel);
         }
         Ok(())
     }
 
-    fn remount_if_lost(&self, (node, kernel): (NodeIndex, &mut Kernel)) {
+    fn remount_if_lost(&self, node: NodeIndex, kernel: &mut Kernel) {
         if kernel.remount_if_lost() {
             self.cluster.store.lock().ledger.on_unmount(node);
         }

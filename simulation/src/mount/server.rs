@@ -94,9 +94,11 @@ impl Server {
     /// Returns a server that has no process before [`Server::remount`].
     pub(crate) fn new(
         node: NodeIndex,
-        (store, network): (&Arc<Store>, &Arc<Network>),
+        store: &Arc<Store>,
+        network: &Arc<Network>,
         clock: &Clock,
-        (directory, disk): (PathBuf, &Path),
+        directory: PathBuf,
+        disk: &Path,
     ) -> Self {
         Self {
             staging: disk.join("staging"),

@@ -225,7 +225,7 @@ impl Connection {
             }
             let data = data.unwrap_or_default();
             let is_unguarded = change == Change::Delete && !store.settings.enforces_conditions;
-            state.ledger.on_change((node, change), key.as_str(), &data, is_unguarded);
+            state.ledger.on_change(node, change, key.as_str(), &data, is_unguarded);
         }
         match what {
             _ if error == Some(ErrorKind::Unavailable) => {}

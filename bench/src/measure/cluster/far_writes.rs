@@ -175,7 +175,7 @@ impl Processes {
         let uri = format!("s3://{BUCKET}/{place}");
         let mut options = LaunchOptions { cache: CACHE, ..LaunchOptions::writable(BUCKET) };
         options.arguments.extend(setup.has_write_back.then(|| format!("--write-back={BUCKET}")));
-        let nodes = start_nodes(plan, &folder.join(place), (&uri, store), setup.nodes, options)?;
+        let nodes = start_nodes(plan, &folder.join(place), &uri, store, setup.nodes, options)?;
         let root = nodes[0].mount_point().context("the node has no mount")?.join(BUCKET);
         self.nodes.extend(nodes);
         run_script(FILL, &root, folder)?;
@@ -190,7 +190,7 @@ impl Processes {
         if !juicefs::is_installed() {
             return Ok(sides);
         }
-        let volume = Volume::create((store, BUCKET), plan.scratch_folder()?)?;
+        let volume = Volume::create(store, BUCKET, plan.scratch_folder()?)?;
         for (name, options) in [("JuiceFS", &[][..]), ("JuiceFS --writeback", &["--writeback"])] {
             let home = folder.join(name);
             self.mounts.push(volume.mount(store, &home, options)?);

@@ -65,13 +65,14 @@ impl Cluster {
         files: &Path,
         node_options: Vec<LaunchOptions>,
     ) -> Result<Self> {
-        Self::start_on(plan, folder, (&format!("file://{}", files.display()), None), node_options)
+        Self::start_on(plan, folder, &format!("file://{}", files.display()), None, node_options)
     }
 
     pub(super) fn start_on(
         plan: &Plan,
         folder: &Path,
-        (uri, store): (&str, Option<Store>),
+        uri: &str,
+        store: Option<Store>,
         node_options: Vec<LaunchOptions>,
     ) -> Result<Self> {
         fs::write(folder.join(KEY_FILE), "a key that guards nothing but this bench")?;

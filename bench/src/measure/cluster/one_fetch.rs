@@ -42,7 +42,7 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
             let home = plan.scratch_folder()?;
             let options = vec![LaunchOptions::default(); NODES];
             let cluster =
-                Cluster::start_on(plan, home.path(), (&uri, Some(store.endpoint())), options)?;
+                Cluster::start_on(plan, home.path(), &uri, Some(store.endpoint()), options)?;
             store.proxy.reset()?;
             thread::scope(|scope| {
                 let readers: Vec<_> =

@@ -104,7 +104,7 @@ fn run(plan: &Plan, store: &RemoteStore, network: &Network, case: Case) -> Resul
     });
     let uri = format!("s3://{}", remote_store::BUCKET);
     let endpoint = Store { address: proxy.listen, ..store.endpoint() };
-    let cluster = Cluster::start_on(plan, home.path(), (&uri, Some(endpoint)), options.collect())?;
+    let cluster = Cluster::start_on(plan, home.path(), &uri, Some(endpoint), options.collect())?;
     let (server, readers) = cluster.nodes.split_first().expect("there is a server");
     let model = format!("/{BUCKET}/{}", SHARDS.name());
     if case == Case::LoadEverywhere {

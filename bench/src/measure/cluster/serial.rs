@@ -94,7 +94,7 @@ fn start(plan: &Plan, store: &RemoteStore, home: &Path, tls: bool) -> Result<Clu
     let no_cache = format!("cache_only = true\n[[rules]]\npath = '/{BUCKET}'\ncache = false");
     let nodes = vec![options("owner.toml", "")?, options("reader.toml", &no_cache)?];
     let uri = format!("s3://{}", remote_store::BUCKET);
-    Cluster::start_on(plan, home, (&uri, Some(store.endpoint())), nodes)
+    Cluster::start_on(plan, home, &uri, Some(store.endpoint()), nodes)
 }
 
 /// Returns the ceilings of `node`, for `work` that passes over the files once each time.

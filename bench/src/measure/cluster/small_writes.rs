@@ -69,7 +69,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
                 nodes: start_nodes(
                     &plan,
                     &home,
-                    (&uri, &store),
+                    &uri,
+                    &store,
                     count,
                     LaunchOptions::writable(BUCKET),
                 )?,
@@ -96,7 +97,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 pub(super) fn start_nodes(
     plan: &Plan,
     home: &Path,
-    (uri, store): (&str, &Store),
+    uri: &str,
+    store: &Store,
     count: usize,
     options: LaunchOptions,
 ) -> Result<Vec<Larder>> {
@@ -104,7 +106,7 @@ pub(super) fn start_nodes(
     let options = LaunchOptions { has_fuse: true, ..options };
     if count > 1 {
         let store = Some(store.clone());
-        return Ok(Cluster::start_on(plan, home, (uri, store), vec![options; count])?.nodes);
+        return Ok(Cluster::start_on(plan, home, uri, store, vec![options; count])?.nodes);
     }
     let settings = Settings {
         program: &plan.larder,

@@ -74,7 +74,7 @@ fn sample(
     let numbers = draw();
     let mut connection = Connection::open(larder.s3.address)?;
     let mut get_all = || -> Result<Vec<_>> {
-        numbers.iter().map(|it| readers::get((&larder.s3, &mut connection), set, *it)).collect()
+        numbers.iter().map(|it| readers::get(&larder.s3, &mut connection, set, *it)).collect()
     };
     Ok([("stat on the mount", stats), ("first GET", get_all()?), ("second GET", get_all()?)])
 }

@@ -31,10 +31,10 @@ fn refetched(plan: &Plan, files: u64) -> Result<f64> {
     cluster.nodes[0].load(&format!("/{}/set/", MOUNT.0))?;
     let signers: Vec<_> = cluster.nodes.iter().map(|node| node.s3.clone()).collect();
     let before = store.sent_bytes();
-    readers::under_load((&signers, CLIENTS), &set, || {
+    readers::under_load(&signers, CLIENTS, &set, || {
         cluster.add(plan, member("2GiB"))?;
         idle(Duration::from_secs(3));
-        readers::read_all(&cluster.nodes[3].s3, &set, (0, 1))
+        readers::read_all(&cluster.nodes[3].s3, &set, 0, 1)
     })?;
     let moved = files as f64 * set.length as f64 / 4.0;
     Ok(100.0 * (store.sent_bytes() - before) as f64 / moved)

@@ -98,7 +98,7 @@ fn start_cluster(
     store: &GeneratedStore,
     options: Vec<LaunchOptions>,
 ) -> Result<Cluster> {
-    Cluster::start_on(plan, folder, (MOUNT.1, Some(store.store.clone())), options)
+    Cluster::start_on(plan, folder, MOUNT.1, Some(store.store.clone()), options)
 }
 
 /// The options of a node of a cluster.

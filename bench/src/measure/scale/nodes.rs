@@ -53,7 +53,7 @@ fn measure_size(plan: &Plan, size: usize) -> Result<Vec<Row>> {
     let signers: Vec<_> = nodes.iter().map(|node| node.s3.clone()).collect();
     let read_twice = || {
         let mut reads = (0..2 * size).map(|at| (&signers[(at + at / size) % size], at % size));
-        reads.try_for_each(|(signer, first)| readers::read_all(signer, &set, (first, size)))
+        reads.try_for_each(|(signer, first)| readers::read_all(signer, &set, first, size))
     };
     let mut cost = |what: &str, count: usize, work: &dyn Fn() -> Result<()>| -> Result<f64> {
         let millis = cpu_of(&nodes, idle_cores, work)? * 1e3 / count as f64;
@@ -95,12 +95,12 @@ fn disturb(
     let (first, second) = nodes.split_at_mut(half);
     for (restarted, others) in [(first, &signers[half..]), (second, &signers[..half])] {
         let restart = || restarted.iter_mut().try_for_each(Larder::crash_and_start);
-        restarting.extend(readers::under_load((others, 4), set, restart)?);
+        restarting.extend(readers::under_load(others, 4, set, restart)?);
     }
     restarting.sort();
     idle(SETTLING);
     let lost = nodes.len().div_ceil(10);
-    let losing = readers::under_load((&signers[lost..], 4), set, || {
+    let losing = readers::under_load(&signers[lost..], 4, set, || {
         nodes[..lost].iter().try_for_each(|node| node.server.signal(Signal::KILL))?;
         idle(SETTLING);
         Ok(())

@@ -22,7 +22,8 @@ const READS_PER_CONNECTION: usize = 16;
 
 /// Reads a file, and returns how long that took.
 pub(super) fn get(
-    (signer, connection): (&Signer, &mut Connection),
+    signer: &Signer,
+    connection: &mut Connection,
     set: &FileSet,
     number: u64,
 ) -> Result<Duration> {
@@ -36,20 +37,17 @@ pub(super) fn get(
 }
 
 /// Reads every `step`th file of a set from `first` on.
-pub(super) fn read_all(
-    signer: &Signer,
-    set: &FileSet,
-    (first, step): (usize, usize),
-) -> Result<()> {
+pub(super) fn read_all(signer: &Signer, set: &FileSet, first: usize, step: usize) -> Result<()> {
     let mut connection = Connection::open(signer.address)?;
     let mut numbers = (0..set.files).skip(first).step_by(step);
-    numbers.try_for_each(|number| get((signer, &mut connection), set, number).map(drop))
+    numbers.try_for_each(|number| get(signer, &mut connection, set, number).map(drop))
 }
 
 /// Runs `work` while `clients` read random files through random `nodes`, each with a short pause
 /// between two. Returns their latencies in order. Any failed read is an error.
 pub(super) fn under_load(
-    (nodes, clients): (&[Signer], usize),
+    nodes: &[Signer],
+    clients: usize,
     set: &FileSet,
     work: impl FnOnce() -> Result<()>,
 ) -> Result<Vec<Duration>> {
@@ -61,7 +59,7 @@ pub(super) fn under_load(
             let node = &nodes[random.below(nodes.len() as u64) as usize];
             let mut connection = Connection::open(node.address)?;
             for _ in (0..READS_PER_CONNECTION).take_while(|_| !is_done.load(Relaxed)) {
-                times.push(get((node, &mut connection), set, random.below(set.files))?);
+                times.push(get(node, &mut connection, set, random.below(set.files))?);
                 pause();
             }
         }

@@ -37,7 +37,7 @@ pub(super) fn measure(plan: &Plan, seconds: u64) -> Result<Vec<Row>> {
     let mut samples = Vec::new();
     for period in (0..).take_while(|period| *period < 4 || clock.elapsed().as_secs() < seconds) {
         let end = clock.elapsed() + PERIOD;
-        let times = readers::under_load((&signers, 1), &set, || {
+        let times = readers::under_load(&signers, 1, &set, || {
             work(&nodes, &mount.join("bench"), period)?;
             if period % 4 == 0 {
                 nodes[2].crash_and_start()?;

@@ -91,7 +91,7 @@ impl<'a> Site<'a> {
     ) -> Result<Vec<Larder>> {
         let mut options = vec![configure(home, config)?; NODES];
         options[0].http = http;
-        Ok(Cluster::start_on(self.plan, home, (&uri(), Some(self.store())), options)?.nodes)
+        Ok(Cluster::start_on(self.plan, home, &uri(), Some(self.store()), options)?.nodes)
     }
 
     fn store(&self) -> Store {

@@ -141,9 +141,9 @@ pub(super) fn utilization(plan: &Plan) -> Result<Vec<Row>> {
         let s3fs = S3fs::start(&samples.store.direct, BUCKET, folder.path())?;
         Spec { location: s3fs.mount.join(samples.set.name()), ..short(spec) }.run(None)
     };
-    let mut rows = count_accelerators(&samples, ("package", plan.rounds()), package)?;
-    rows.extend(count_accelerators(&samples, ("mount", 1), mount)?);
-    rows.extend(count_accelerators(&samples, ("s3fs", 1), s3fs)?);
+    let mut rows = count_accelerators(&samples, "package", plan.rounds(), package)?;
+    rows.extend(count_accelerators(&samples, "mount", 1, mount)?);
+    rows.extend(count_accelerators(&samples, "s3fs", 1, s3fs)?);
     // The loader's own work between steps sets the limit.
     let mut local =
         row("first epoch of ResNet-50: local files, 1 at once", "accelerator utilization");
@@ -158,7 +158,8 @@ pub(super) fn utilization(plan: &Plan) -> Result<Vec<Row>> {
 /// Adds accelerators until the median utilization of the least busy one is too low.
 fn count_accelerators(
     samples: &Samples<'_>,
-    (way, rounds): (&str, usize),
+    way: &str,
+    rounds: usize,
     run: impl Fn(Spec) -> Result<Epoch>,
 ) -> Result<Vec<Row>> {
     let mut rows = Vec::new();

@@ -96,7 +96,8 @@ impl DelegatedAuth {
     /// and retries once.
     pub(crate) async fn with_delegated_auth<T, F: Future<Output = Result<T>>>(
         &self,
-        (caller, access): (&Caller, &mut AccessRecord),
+        caller: &Caller,
+        access: &mut AccessRecord,
         path: &Path,
         find: impl Fn() -> F,
         version: fn(&T) -> &Version,
@@ -122,7 +123,8 @@ impl DelegatedAuth {
     /// Returns a file's metadata for an admitted caller, applying delegated authorization.
     pub(crate) async fn authorized_status(
         &self,
-        (caller, access): (&Caller, &mut AccessRecord),
+        caller: &Caller,
+        access: &mut AccessRecord,
         request: StatRequest,
     ) -> Result<StatReply> {
         if self.authorizer.signer(caller, request.path.mount.as_str()).is_none() {
@@ -130,9 +132,7 @@ impl DelegatedAuth {
         }
         let find = || self.worker.fetch_status(request.clone());
         Box::pin(
-            self.with_delegated_auth((caller, access), &request.path, find, |it| {
-                &it.status.version
-            }),
+            self.with_delegated_auth(caller, access, &request.path, find, |it| &it.status.version),
         )
         .await
     }

@@ -165,7 +165,7 @@ impl Announcer {
         }
         for (index, file) in admitted {
             let cost = ENTRY_COST + file.path.key.as_str().len() as u64;
-            if !overflow.is_empty() || !state.queues.push(&id, (file, cost), now) {
+            if !overflow.is_empty() || !state.queues.push(&id, file, cost, now) {
                 overflow.push(index);
             }
         }

@@ -104,7 +104,7 @@ impl<T> Queues<T> {
 
     /// Appends an entry that takes `cost` bytes of memory. Returns `false` if there is no room. A
     /// key may take as much memory as it leaves to others.
-    pub(super) fn push(&mut self, id: &QueueId, (entry, cost): (T, u64), now: Duration) -> bool {
+    pub(super) fn push(&mut self, id: &QueueId, entry: T, cost: u64, now: Duration) -> bool {
         let known = self.keys.get(&id.key);
         let is_new = !known.is_some_and(|key| key.queues.contains_key(&id.name));
         let (waiting, memory, queues) =
@@ -321,7 +321,7 @@ mod tests {
     }
 
     fn fill(queues: &mut Queues<u64>, id: &QueueId, entries: std::ops::Range<u64>) -> usize {
-        entries.filter(|entry| queues.push(id, (*entry, 100), START)).count()
+        entries.filter(|entry| queues.push(id, *entry, 100, START)).count()
     }
 
     fn fetched(entry: u64, length: u64) -> Option<Prefetched> {
@@ -396,7 +396,7 @@ mod tests {
                     let granted = queues.grant(&ticket, random.below(20 * MIB));
                     queues.finish(&ticket, fetched(step, granted + 1), now);
                 }
-                _ => _ = queues.push(&id, (step, random.below(2_000)), now),
+                _ => _ = queues.push(&id, step, random.below(2_000), now),
             }
         }
         tickets.iter().for_each(|ticket| queues.finish(ticket, None, now));

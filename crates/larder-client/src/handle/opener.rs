@@ -58,10 +58,10 @@ impl FileOpener {
         self.mounts.recall(caller, UploadScope::Name(path)).await?;
         let needs_current_absence = caller.front_end.needs_current_absence();
         let request = StatRequest { needs_current_absence, ..StatRequest::new(path.clone()) };
-        let reply = self.delegated.authorized_status((caller, &mut access), request).await?;
+        let reply = self.delegated.authorized_status(caller, &mut access, request).await?;
         access.record_version(&reply.status, reply.outcome);
         self.tree.record_open(path);
-        let mut handle = self.handle((caller, path), reply.status, access, guard)?;
+        let mut handle = self.handle(caller, path, reply.status, access, guard)?;
         handle.age = reply.age;
         Ok(handle)
     }
@@ -75,12 +75,13 @@ impl FileOpener {
     ) -> Result<FileHandle> {
         let guard = self.transfers.transfer_guard(caller, Action::Read, path);
         let access = self.authorizer.admit(caller, Action::Read, path)?;
-        self.handle((caller, path), status, access, guard)
+        self.handle(caller, path, status, access, guard)
     }
 
     fn handle(
         &self,
-        (caller, path): (&Caller, &Path),
+        caller: &Caller,
+        path: &Path,
         status: FileStatus,
         access: AccessRecord,
         guard: Option<TransferGuard>,

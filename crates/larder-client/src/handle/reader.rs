@@ -342,16 +342,21 @@ impl HandleReader {
         let bytes = self.prefetcher.window_max(Predictor::Stride);
         let next = handle.reads.lock().strides.plan(outcome, bytes, length);
         if let Some(next) = next {
-            let file = (&handle.path, &handle.status);
-            self.prefetcher.prefetch_ranges(&handle.runtime, Predictor::Stride, file, next);
+            self.prefetcher.prefetch_ranges(
+                &handle.runtime,
+                Predictor::Stride,
+                &handle.path,
+                &handle.status,
+                next,
+            );
         }
     }
 
     /// Reports a cache miss to the prefetch of model files, which the handle joins at its first.
     fn record_model_miss(&self, handle: &FileHandle, range: ByteRange) {
-        let file = (&handle.path, &handle.status);
         if handle.model.get().is_none()
-            && let Some(model) = self.models.join(&handle.runtime, handle.content.id, file)
+            && let Some(model) =
+                self.models.join(&handle.runtime, handle.content.id, &handle.path, &handle.status)
         {
             handle.model.get_or_init(|| model);
         }

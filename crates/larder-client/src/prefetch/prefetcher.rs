@@ -56,7 +56,8 @@ impl Prefetcher {
         &self,
         runtime: &runtime::Handle,
         predictor: Predictor,
-        (path, status): (&Path, &FileStatus),
+        path: &Path,
+        status: &FileStatus,
         plan: PrefetchPlan,
     ) {
         for range in plan.ranges {
@@ -109,10 +110,15 @@ impl Prefetcher {
         if always_revalidates.unwrap_or(true) {
             return;
         }
-        let file = (path, &head.status);
         let bytes = self.window_max(Predictor::Ranges);
         if let Some(next) = self.ranges.plan(active, head.outcome, bytes, head.status.length) {
-            self.prefetch_ranges(&runtime::Handle::current(), Predictor::Ranges, file, next);
+            self.prefetch_ranges(
+                &runtime::Handle::current(),
+                Predictor::Ranges,
+                path,
+                &head.status,
+                next,
+            );
         }
     }
 

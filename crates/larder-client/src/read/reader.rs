@@ -97,9 +97,11 @@ impl StreamReader {
         let account = self.authorizer.usage().account(caller, path.mount.as_str(), path.key.name());
         let mut stream = if guard.as_ref().is_some_and(|it| it.is_delegated) {
             let find = || self.read_version(path, options.clone(), &account);
-            Box::pin(self.delegated.with_delegated_auth((caller, &mut access), path, find, |it| {
-                &it.head.status.version
-            }))
+            Box::pin(
+                self.delegated.with_delegated_auth(caller, &mut access, path, find, |it| {
+                    &it.head.status.version
+                }),
+            )
             .await?
         } else {
             access.record_result(self.read_version(path, options, &account).await)?

@@ -87,7 +87,7 @@ impl Session {
         let domain = membership.as_ref().map(|it| &it.domain);
         let mount = domain.map(|it| it.mount.clone());
         let domain_record = domain
-            .map(|it| journal.put((RecordKind::Locks, !id), DOMAIN_RECORD, |out| it.encode(out)));
+            .map(|it| journal.put(RecordKind::Locks, !id, DOMAIN_RECORD, |out| it.encode(out)));
         Arc::new(Self {
             id,
             clock: clock.clone(),
@@ -98,7 +98,7 @@ impl Session {
             // Higher than the tickets of a previous process.
             tickets: AtomicU64::new(now.as_nanos() as u64),
             last_used: Mutex::new(now),
-            _record: journal.put((RecordKind::Locks, id), 0, |out| mount.encode(out)),
+            _record: journal.put(RecordKind::Locks, id, 0, |out| mount.encode(out)),
             _domain_record: domain_record,
         })
     }

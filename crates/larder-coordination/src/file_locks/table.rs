@@ -247,7 +247,7 @@ impl FileLockTable {
         self.count += locks.len();
         if !locks.is_empty() {
             let slot =
-                self.journal.put((RecordKind::Locks, self.session ^ name), self.session, |out| {
+                self.journal.put(RecordKind::Locks, self.session ^ name, self.session, |out| {
                     locks.encode(out)
                 });
             self.held.insert(name, HeldLocks { locks, slot });

@@ -197,7 +197,7 @@ impl HubApi {
         let stream = filesystem.read(&Caller::larder(), &path, ReadOptions::default()).await;
         let Some(stream) = optional(stream)? else { return Ok(None) };
         let is_stale = stream.head.outcome == CacheOutcome::StaleIfError;
-        let commit = optional(self.commit((&name, &uri), stream).await)?;
+        let commit = optional(self.commit(&name, &uri, stream).await)?;
         Ok(commit.map(|commit| MountedRepository { name, uri, commit, is_stale }))
     }
 
@@ -240,12 +240,13 @@ impl HubApi {
             return Ok(served);
         }
         read_to_end(mount.read(filesystem, records::HISTORY_KEY, sha).await?).await?;
-        self.commit((name, uri), mount.read(filesystem, records::COMMIT_KEY, sha).await?).await
+        self.commit(name, uri, mount.read(filesystem, records::COMMIT_KEY, sha).await?).await
     }
 
     async fn commit(
         &self,
-        (mount, uri): (&MountName, &str),
+        mount: &MountName,
+        uri: &str,
         stream: ReadStream,
     ) -> Result<Arc<Commit>> {
         let key = |id: String| (mount.clone(), uri.to_owned(), id);

@@ -173,11 +173,7 @@ impl Jobs {
         let room = rooms.min();
         let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
         check_room(bytes, room.as_ref())?;
-        if options.is_dry_run {
-            Ok(())
-        } else {
-            self.0.pins.pin((&path, bytes), None, options).await
-        }
+        if options.is_dry_run { Ok(()) } else { self.0.pins.pin(&path, bytes, None, options).await }
     }
 
     /// Loads the pinned data again after a start or a change of owners, on the lowest node. The

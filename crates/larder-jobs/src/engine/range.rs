@@ -143,7 +143,7 @@ impl JobRunner {
             return self.wind_down(range, steps, pending).await;
         }
         self.persist(pending).await;
-        self.finish((range, is_retaken), present, &uploads, evicted).await;
+        self.finish(range, is_retaken, present, &uploads, evicted).await;
         Ok(())
     }
 
@@ -239,7 +239,8 @@ impl JobRunner {
     /// eviction count when the range was started.
     async fn finish(
         &self,
-        (mut range, is_retaken): (KeyRange, bool),
+        mut range: KeyRange,
+        is_retaken: bool,
         present: HashSet<String>,
         uploads: &UploadTracker,
         evicted: u64,
@@ -384,7 +385,7 @@ impl JobRunner {
         let scheduler = Arc::clone(&self.scheduler);
         let after = range.after.clone();
         let end = range.end.clone();
-        let prune = move || scheduler.ledger.prune(pair, (&after, end.as_deref()), &present);
+        let prune = move || scheduler.ledger.prune(pair, &after, end.as_deref(), &present);
         // Ignore a panic, which was already logged. The next run prunes the ledger instead.
         let _ = tokio::task::spawn_blocking(prune).await;
     }

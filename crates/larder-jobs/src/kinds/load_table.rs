@@ -78,7 +78,7 @@ pub(crate) async fn resolve(
     }
     let columns = snapshot.columns(&options.columns)?;
     match pins.zip(options.pin) {
-        Some((pins, true)) => pins.pin((&snapshot.directory, 0), Some(&snapshot), job).await?,
+        Some((pins, true)) => pins.pin(&snapshot.directory, 0, Some(&snapshot), job).await?,
         Some((pins, false)) => pins.release(|it| *it == snapshot.directory).await?,
         None => {}
     }
@@ -130,7 +130,7 @@ impl TableLoader {
         if is_whole {
             return self.loader.run(path, &file, round).await;
         }
-        let ranges = column_ranges(&self.reader, (&path, &file.status), &self.columns).await?;
+        let ranges = column_ranges(&self.reader, &path, &file.status, &self.columns).await?;
         let zones = self.loader.zones(&path);
         let loads = zones.iter().map(|zone| self.load_columns(zone, &path, &file.status, &ranges));
         sum_zones(join_all(loads).await)

@@ -142,7 +142,8 @@ impl SyncLedger {
     pub(crate) fn prune(
         &self,
         pair: LocationPair,
-        (after, end): (&str, Option<&str>),
+        after: &str,
+        end: Option<&str>,
         present: &HashSet<String>,
     ) {
         let mut first = if after.is_empty() { String::new() } else { format!("{after}\0") };
@@ -263,7 +264,7 @@ mod tests {
         let files: Vec<_> = keys.map(|key| (key, VersionDigest::default())).collect();
         ledger.record(one, &files);
         ledger.record(other, &files[..3]);
-        ledger.prune(one, ("k", Some("m")), &HashSet::from(["l7".to_owned()]));
+        ledger.prune(one, "k", Some("m"), &HashSet::from(["l7".to_owned()]));
         let mut keys: Vec<String> = ledger.read_batch(one, "", None).into_keys().collect();
         keys.sort();
         assert_eq!(keys, ["k", "l7", "n"]);

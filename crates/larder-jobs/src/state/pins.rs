@@ -119,7 +119,8 @@ impl Pins {
     /// Pins a directory, or only a snapshot of the table there, in place of its earlier pin.
     pub(crate) async fn pin(
         &self,
-        (directory, bytes): (&Path, u64),
+        directory: &Path,
+        bytes: u64,
         snapshot: Option<&Snapshot>,
         options: &JobOptions,
     ) -> Result<()> {

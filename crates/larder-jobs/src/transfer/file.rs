@@ -62,7 +62,7 @@ impl Copier {
         }
         let result = self.match_destination(transfer, existing.as_ref()).await?;
         let result =
-            Box::pin(self.compare_restored_metadata(result, from, (to, existing.as_ref()))).await?;
+            Box::pin(self.compare_restored_metadata(result, from, to, existing.as_ref())).await?;
         if result == MatchResult::Differs {
             Box::pin(self.refuse_restore_through_link(to, &from.key)).await?;
             if is_protected && existing.is_some() {

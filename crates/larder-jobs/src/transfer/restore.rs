@@ -42,7 +42,8 @@ impl Copier {
         &self,
         result: MatchResult,
         from: &Entry,
-        (to, existing): (&Location, Option<&Entry>),
+        to: &Location,
+        existing: Option<&Entry>,
     ) -> Result<MatchResult> {
         let existing =
             existing.filter(|_| result != MatchResult::Differs && self.restores_metadata(to));

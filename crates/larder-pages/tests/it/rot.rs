@@ -158,7 +158,7 @@ fn flip_bits(flips: usize) {
     let mut found = 0;
     for flip in 0..flips {
         match flip % 40 {
-            39 => store = reopen_with_rot(store, (directory.path(), &index), &random),
+            39 => store = reopen_with_rot(store, directory.path(), &index, &random),
             nth if nth % 3 == 0 => index.flip(&random),
             nth if nth % 3 == 1 => {
                 let all = slabs(directory.path());
@@ -186,7 +186,8 @@ fn flip_bits(flips: usize) {
 /// harmless.
 fn reopen_with_rot(
     store: Arc<PageStore>,
-    (path, index): (&Path, &Arc<CorruptibleIndex>),
+    path: &Path,
+    index: &Arc<CorruptibleIndex>,
     random: &Random,
 ) -> Arc<PageStore> {
     if random.below(2) == 0 {

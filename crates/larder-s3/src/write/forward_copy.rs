@@ -45,7 +45,7 @@ pub(super) async fn handle(
         }
         return upload_source(state, head, mapping, &headers).await;
     };
-    let at_store = forward(state, head, mapping.clone(), (headers.clone(), source));
+    let at_store = forward(state, head, mapping.clone(), headers.clone(), source);
     let Some(from) = from.ok().filter(|from| *from != to && !headers.contains_key(SOURCE_KEY))
     else {
         return at_store.await;
@@ -88,7 +88,8 @@ async fn forward(
     state: &S3State,
     head: CheckedHead<'_>,
     mapping: NameMapping,
-    (mut headers, source): (HeaderMap, HeaderValue),
+    mut headers: HeaderMap,
+    source: HeaderValue,
 ) -> Result<Reply, ErrorReply> {
     let effect = match copy_effect(state, head.call, head.operation, &headers) {
         Some(effect) => effect,

@@ -129,7 +129,8 @@ impl Arena {
     /// Writes a record and returns its position.
     pub(super) fn put(
         &self,
-        (kind, key): (u8, u64),
+        kind: u8,
+        key: u64,
         counter: u64,
         payload: &[u8],
     ) -> io::Result<usize> {

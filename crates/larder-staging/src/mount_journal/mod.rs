@@ -155,14 +155,15 @@ impl MountJournal {
     #[must_use]
     pub fn put(
         &self,
-        (kind, key): (RecordKind, u64),
+        kind: RecordKind,
+        key: u64,
         counter: u64,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Slot {
         let Some(arena) = &self.0 else { return Slot(None) };
         let mut payload = Vec::with_capacity(256);
         encode(&mut payload);
-        match arena.put((kind as u8, key), counter, &payload) {
+        match arena.put(kind as u8, key, counter, &payload) {
             Ok(position) => Slot(Some((Arc::clone(arena), position))),
             Err(error) => {
                 if self.mark_unusable() {
@@ -255,7 +256,7 @@ mod tests {
     }
 
     fn put(journal: &MountJournal, key: u64, text: &String) -> Slot {
-        journal.put((RecordKind::Inode, key), key + 1, |out| text.encode(out))
+        journal.put(RecordKind::Inode, key, key + 1, |out| text.encode(out))
     }
 
     /// Each generation changes records at random and then ends without running destructors, at

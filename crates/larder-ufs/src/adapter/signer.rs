@@ -63,7 +63,8 @@ pub(crate) struct SigningClient<K> {
 impl<K: Secret> SigningClient<K> {
     pub(crate) fn new(
         rest: &RestClient,
-        (environment, files): (&Environment, Vec<PathBuf>),
+        environment: &Environment,
+        files: Vec<PathBuf>,
         provider: Option<impl ProvideCredential<Credential = K>>,
         signer: impl SignRequest<Credential = K>,
         hint: &'static str,
@@ -120,7 +121,7 @@ impl<K: Secret> SigningClient<K> {
             self.rest.send(head, body)
         };
         let request = Request::from_parts(head, body);
-        Box::pin(send_authenticated((self, self.rest.0.clock()), request, send)).await
+        Box::pin(send_authenticated(self, self.rest.0.clock(), request, send)).await
     }
 }
 

@@ -24,7 +24,8 @@ impl Azure {
     /// that come with it. If that fails, a copy that has replaced nothing is removed.
     pub(super) async fn keeping_access(
         &self,
-        (from, to): (&str, &str),
+        from: &str,
+        to: &str,
         copy: impl Future<Output = Result<FileStatus>>,
     ) -> Result<FileStatus> {
         if !self.is_hierarchical().await? {

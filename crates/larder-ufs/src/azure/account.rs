@@ -147,7 +147,7 @@ impl Account {
         let hint = "set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN or the service principal \
                     variables, or run `az login`";
         let provider = (!self.is_anonymous).then_some(self);
-        SigningClient::new(rest, (&environment, files), provider, RequestSigner::new(), hint)
+        SigningClient::new(rest, &environment, files, provider, RequestSigner::new(), hint)
     }
 
     fn key_or_signature(&self) -> Option<Credential> {

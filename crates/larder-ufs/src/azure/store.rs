@@ -322,7 +322,7 @@ impl Adapter for Azure {
             return self.update_directory(to, self.stat(to).await?, attributes, precondition).await;
         }
         let copy = Box::pin(self.copy_blob(from, to, attributes, precondition));
-        self.keeping_access((from, to), copy)
+        self.keeping_access(from, to, copy)
             .await
             .map_err(|error| rest::map_precondition_error(error, precondition, to))
     }

@@ -98,7 +98,8 @@ struct RewriteResponse {
 impl Google {
     pub(crate) fn new(
         rest: RestClient,
-        (endpoint, bucket): (String, String),
+        endpoint: String,
+        bucket: String,
         config: &S3Config,
         environment: &Environment,
         uploader: Uploader,
@@ -117,7 +118,8 @@ impl Google {
 
         let signer = SigningClient::new(
             &rest,
-            (environment, files),
+            environment,
+            files,
             (!config.anonymous).then_some(tokens),
             RequestSigner::new("storage"),
             hint,
@@ -222,7 +224,8 @@ impl Google {
     /// on it.
     async fn rewrite_body(
         &self,
-        (from, headers): (&str, &HeaderMap),
+        from: &str,
+        headers: &HeaderMap,
         mut wanted: Option<Value>,
     ) -> Result<(Option<Value>, Option<String>)> {
         let (source, generation) = split_version(from);
@@ -453,7 +456,7 @@ impl Adapter for Google {
         let own = Attributes { passed_on: fields(&headers), ..Attributes::default() };
         let key =
             own.field(field::GOOGLE_KEY).or(attributes.and_then(|it| it.field(field::GOOGLE_KEY)));
-        let (wanted, generation) = self.rewrite_body((from, &headers), wanted).await?;
+        let (wanted, generation) = self.rewrite_body(from, &headers, wanted).await?;
         let source = split_version(from).0;
         let generation = generation.as_deref();
         let mut token = None;

@@ -71,8 +71,9 @@ impl WebHdfs {
         let mut left = self.nodes.len();
         loop {
             let node = &self.nodes[at];
-            let call = (&method, path, operation);
-            match Box::pin(self.request_node(node, call, token.as_deref())).await {
+            match Box::pin(self.request_node(node, &method, path, operation, token.as_deref()))
+                .await
+            {
                 Err(error) if error.kind() == ErrorKind::Unavailable && left > 1 => {
                     (at, left) = ((at + 1) % self.nodes.len(), left - 1);
                 }
@@ -92,7 +93,9 @@ impl WebHdfs {
     async fn request_node(
         &self,
         node: &str,
-        (method, path, operation): (&Method, &str, &str),
+        method: &Method,
+        path: &str,
+        operation: &str,
         token: Option<&str>,
     ) -> Result<Reply> {
         let target = format!("/webhdfs/v1/{}?op={operation}", rest::encode_path(path));

@@ -52,7 +52,8 @@ pub(crate) enum Attempt {
 /// The errors of signing and sending. `Unavailable` if the request needs the new credentials, but
 /// its body cannot be sent again.
 pub(crate) async fn send_authenticated<B, F: Future<Output = Result<Response<B>>>>(
-    (credentials, clock): (&impl Authenticator, &Clock),
+    credentials: &impl Authenticator,
+    clock: &Clock,
     request: Request<OutgoingBody>,
     send: impl Fn(Request<OutgoingBody>, Attempt) -> F,
 ) -> Result<Response<B>> {

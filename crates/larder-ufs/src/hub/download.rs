@@ -47,7 +47,8 @@ impl Downloads {
     pub(super) async fn get(
         &self,
         api: &HubClient,
-        (sha, file): (&str, &RepositoryEntry),
+        sha: &str,
+        file: &RepositoryEntry,
         read_request: &RangeRead<'_>,
     ) -> Result<Reply> {
         let repository = api.repository.strip_prefix("models/").unwrap_or(&api.repository);

@@ -96,7 +96,8 @@ struct PartialTree {
 impl Hub {
     pub(crate) fn new(
         rest: RestClient,
-        (endpoint, repository_spec): (String, &str),
+        endpoint: String,
+        repository_spec: &str,
         config: &StoreConfig,
         environment: &Environment,
     ) -> Self {
@@ -320,7 +321,7 @@ impl Adapter for Hub {
             }
         };
         let file = commit.file(name).expect("it was found in this commit");
-        let reply = self.downloads.get(&self.api, (&commit.sha, file), &request).await?;
+        let reply = self.downloads.get(&self.api, &commit.sha, file, &request).await?;
         let check_length = |response: &HeaderMap| match rest::length(response) {
             Ok(length) if length != status.length => Err(Error::unavailable(format!(
                 "the hub returned {name} with a different length than it listed"

@@ -55,7 +55,7 @@ pub async fn list_buckets(
     // A fresh capability table is enough, because detected capabilities do not affect a request
     // without a bucket.
     let capabilities = CapabilityTable::default().for_bucket(endpoint.authority(), "");
-    let client = BucketClient::new((endpoint, capabilities), &settings, environment, clock)?;
+    let client = BucketClient::new(endpoint, capabilities, &settings, environment, clock)?;
     let what = format!("the list of buckets at {}", client.endpoint.authority());
     let mut buckets = Vec::new();
     let mut token = String::new();

@@ -173,7 +173,8 @@ pub(super) struct BucketClient {
 
 impl BucketClient {
     pub(super) fn new(
-        (endpoint, capabilities): (BucketEndpoint, StoreCapabilities),
+        endpoint: BucketEndpoint,
+        capabilities: StoreCapabilities,
         settings: &S3Config,
         environment: &Environment,
         clock: Clock,
@@ -264,7 +265,7 @@ impl BucketClient {
         let request = Request::from_parts(parts, body);
         // Erasing the type keeps the futures of the callers within the compiler's recursion limit.
         let reply =
-            send_authenticated((&credentials, self.http.clock()), request, send).boxed().await?;
+            send_authenticated(&credentials, self.http.clock(), request, send).boxed().await?;
         // Update the detected server kind only for a recognized `Server` header, so that a proxy's
         // error page does not reset it.
         if let Some(server) = ServerKind::from_headers(reply.headers()) {

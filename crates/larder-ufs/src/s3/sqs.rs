@@ -138,7 +138,7 @@ impl SqsQueue {
         let send = |signed: Request<OutgoingBody>, _| {
             self.http.exchange(signed.map(|_| body.clone()), REPLY_MAX, wait)
         };
-        let reply = send_authenticated((&credentials, self.http.clock()), request, send).await?;
+        let reply = send_authenticated(&credentials, self.http.clock(), request, send).await?;
         let status = reply.status();
         let json = serde_json::from_slice::<Value>(reply.body());
         if status.is_success() {

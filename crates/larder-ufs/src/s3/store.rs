@@ -88,7 +88,7 @@ impl S3Store {
         let S3StoreContext { clock, meter, skipped, memory, capabilities } = context;
         let capabilities = capabilities.for_bucket(endpoint.authority(), &endpoint.bucket);
         let mut client =
-            BucketClient::new((endpoint, capabilities.clone()), settings, environment, clock)?;
+            BucketClient::new(endpoint, capabilities.clone(), settings, environment, clock)?;
         client.meter = Some(meter.clone());
         let gzip_hints = GzipHints::default();
         let is_executable = settings.executable;

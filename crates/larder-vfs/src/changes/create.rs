@@ -216,7 +216,7 @@ impl Vfs {
             Ok(self.resolver.resolve(name).await?.inode)
         });
         let create = pin!(self.create_once(name, creation));
-        let inode = self.change_entry(request, (EntryAction::Create, name), create).await?;
+        let inode = self.change_entry(request, EntryAction::Create, name, create).await?;
         Ok(self.caches.new_entry(request, &inode))
     }
 
@@ -225,7 +225,8 @@ impl Vfs {
         self: &Arc<Self>,
         request: Request,
         name: &EntryName,
-        (kind, mode): (InodeKind, u16),
+        kind: InodeKind,
+        mode: u16,
         device: u32,
     ) -> Result<Entry> {
         let _paths = self.names.lock_paths(Intent::Change, &[name.parent]).await;
@@ -245,12 +246,12 @@ impl Vfs {
                 .apply_to(&mut attributes);
             let filesystem = &self.namespace.filesystem;
             let status =
-                put_small(filesystem, &file, (&[], attributes), Some(Precondition::Absent)).await?;
+                put_small(filesystem, &file, &[], attributes, Some(Precondition::Absent)).await?;
             self.names.directories.on_added(&directory);
             Ok(Inode::File(file, status))
         });
         let create = pin!(self.create_once(name, creation));
-        let inode = self.change_entry(request, (EntryAction::Create, name), create).await?;
+        let inode = self.change_entry(request, EntryAction::Create, name, create).await?;
         Ok(self.caches.new_entry(request, &inode))
     }
 
@@ -258,7 +259,8 @@ impl Vfs {
     pub(super) async fn change_entry<T>(
         &self,
         request: Request,
-        (action, name): (EntryAction, &EntryName),
+        action: EntryAction,
+        name: &EntryName,
         change: Pin<&mut impl Future<Output = Result<T>>>,
     ) -> Result<T> {
         let work = pin!(async {

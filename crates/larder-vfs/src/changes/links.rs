@@ -42,7 +42,7 @@ impl Vfs {
     ) -> Result<Entry> {
         let _paths = self.names.lock_paths(Intent::Change, &[name.parent]).await;
         let create = pin!(self.create_once(name, Box::pin(self.make_link(name, target))));
-        let inode = self.change_entry(request, (EntryAction::Link, name), create).await?;
+        let inode = self.change_entry(request, EntryAction::Link, name, create).await?;
         Ok(self.caches.new_entry(request, &inode))
     }
 
@@ -63,7 +63,7 @@ impl Vfs {
         }
         self.recall_before_change(request, number).await?;
         let create = pin!(self.make_hard_link(number, name, request.user));
-        let inode = self.change_entry(request, (EntryAction::Link, name), create).await?;
+        let inode = self.change_entry(request, EntryAction::Link, name, create).await?;
         Ok(self.caches.new_entry(request, &inode))
     }
 
@@ -98,8 +98,14 @@ impl Vfs {
             let mut attributes = PosixMetadata::link(self.context.now());
             owners.apply_to(&mut attributes);
             attributes.content_type = Some("application/octet-stream".to_owned());
-            let object = (&target.into_vec()[..], attributes);
-            put_small(&self.namespace.filesystem, &path, object, Some(Precondition::Absent)).await?
+            put_small(
+                &self.namespace.filesystem,
+                &path,
+                &target.into_vec()[..],
+                attributes,
+                Some(Precondition::Absent),
+            )
+            .await?
         } else {
             let call = |it| self.namespace.entry_operation(&path, it);
             let mut link = call(EntryOperation::CreateLink(target)).await?;

@@ -26,8 +26,7 @@ impl Vfs {
     ) -> Result<Entry> {
         let _paths = self.names.lock_entry(Intent::Change, name).await;
         let create = pin!(self.create_marker(name, mode));
-        let inode =
-            self.change_entry(request, (EntryAction::CreateDirectory, name), create).await?;
+        let inode = self.change_entry(request, EntryAction::CreateDirectory, name, create).await?;
         Ok(self.caches.new_entry(request, &inode))
     }
 

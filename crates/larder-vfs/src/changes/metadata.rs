@@ -105,7 +105,7 @@ impl Vfs {
             return Ok(());
         }
         if self.context.begin_change()
-            && self.rebind_if_applied(number, path, (requested, changes.ownership)).await
+            && self.rebind_if_applied(number, path, requested, changes.ownership).await
         {
             return Ok(());
         }
@@ -121,7 +121,7 @@ impl Vfs {
             Ok(copy) => self.names.inodes.rebind(number, Inode::File(path.clone(), copy)),
             Err(error) => {
                 if !error.is_transient()
-                    || !self.rebind_if_applied(number, path, (requested, changes.ownership)).await
+                    || !self.rebind_if_applied(number, path, requested, changes.ownership).await
                 {
                     return Err(error);
                 }
@@ -178,7 +178,8 @@ impl Vfs {
         &self,
         number: u64,
         path: &Path,
-        (requested, ownership): (StatFields, Ownership),
+        requested: StatFields,
+        ownership: Ownership,
     ) -> bool {
         let has_ownership = |it: &FileStatus| {
             let mut attributes = it.attributes.clone().unwrap_or_default();

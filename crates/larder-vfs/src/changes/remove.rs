@@ -45,7 +45,7 @@ impl Vfs {
     pub async fn unlink(self: &Arc<Self>, request: Request, name: &EntryName) -> Result<()> {
         let _paths = self.names.lock_paths(Intent::Change, &[name.parent]).await;
         self.resolver.bulk.record_removal(request);
-        self.change_entry(request, (EntryAction::Remove, name), pin!(self.remove_file(name))).await
+        self.change_entry(request, EntryAction::Remove, name, pin!(self.remove_file(name))).await
     }
 
     /// Removes an empty directory.
@@ -56,7 +56,7 @@ impl Vfs {
     ) -> Result<()> {
         let _paths = self.names.lock_paths(Intent::Change, &[name.parent]).await;
         let remove = pin!(self.remove_if_empty(name));
-        self.change_entry(request, (EntryAction::RemoveDirectory, name), remove).await
+        self.change_entry(request, EntryAction::RemoveDirectory, name, remove).await
     }
 
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {

@@ -67,7 +67,7 @@ impl Vfs {
         // A merge may move the end of the file at any time.
         let offset = (!self.is_shared_append(args)).then_some(args.offset);
         draft
-            .write((offset, args.is_append), bytes, self.context.now(), drop)
+            .write(offset, args.is_append, bytes, self.context.now(), drop)
             .inspect_err(|it| record_refusal(draft, it))
     }
 
@@ -86,7 +86,7 @@ impl Vfs {
         // The next process must know where an append has gone.
         let journaled = offset.is_none().then(|| Arc::clone(&self.context));
         let begin = move |at| journaled.iter().for_each(|it| it.requests.begin(request.id, at));
-        let write = move |it: &Draft, now| it.write((offset, args.is_append), &bytes, now, &begin);
+        let write = move |it: &Draft, now| it.write(offset, args.is_append, &bytes, now, &begin);
         let kind = if offset.is_none() { ChangeKind::Append } else { ChangeKind::Edit };
         self.change_through(request, &handle, kind, write).await
     }

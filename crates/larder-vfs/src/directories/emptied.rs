@@ -39,8 +39,12 @@ impl EmptiedDirectories {
     pub(crate) fn insert(&self, directory: &Path) {
         let mut known = self.directories.lock();
         let Entry::Vacant(vacant) = known.entry(directory.clone()) else { return };
-        let name = (RecordKind::EmptiedDirectory, record_key(directory));
-        vacant.insert(self.journal.put(name, 0, |out| directory.encode(out)));
+        vacant.insert(self.journal.put(
+            RecordKind::EmptiedDirectory,
+            record_key(directory),
+            0,
+            |out| directory.encode(out),
+        ));
     }
 
     pub(crate) fn retain(&self, keep: impl Fn(&Path) -> bool) {

@@ -132,7 +132,7 @@ impl Directories {
         }
         let time = (need == Need::Existence).then(|| self.now());
         let marker = new_marker(0o755, time, self.known_ownership(directory).unwrap_or_default());
-        put_small(&self.filesystem, directory, (&[], marker.clone()), None).await?;
+        put_small(&self.filesystem, directory, &[], marker.clone(), None).await?;
         if is_object_store {
             self.set_stored(directory, &marker);
         }

@@ -91,9 +91,13 @@ impl LocalTimes {
             table.directories.retain(|_, (local, _)| local.saving != Saving::Impossible);
         }
         let local = LocalTime { time, saving: saving.max(before), sequence: table.changes };
-        let name = (RecordKind::DirectoryTime, record_key(directory));
         let encode = |out: &mut Vec<u8>| (Some(directory.clone()), time).encode(out);
-        let slot = table.journal.put(name, local.saving as u64, encode);
+        let slot = table.journal.put(
+            RecordKind::DirectoryTime,
+            record_key(directory),
+            local.saving as u64,
+            encode,
+        );
         table.directories.insert(directory.clone(), (local, slot));
         before == Saving::Impossible
     }
@@ -103,7 +107,8 @@ impl LocalTimes {
     pub(super) fn finish(
         &self,
         directory: &Path,
-        (saved, is_stored): (LocalTime, bool),
+        saved: LocalTime,
+        is_stored: bool,
         then: impl FnOnce(),
     ) {
         let mut table = self.0.lock();

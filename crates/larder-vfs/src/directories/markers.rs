@@ -71,7 +71,7 @@ impl Directories {
         ownership: Ownership,
     ) -> Result<()> {
         let marker = new_marker(permissions, Some(self.now()), ownership);
-        put_small(&self.filesystem, directory, (&[], marker.clone()), Some(Precondition::Absent))
+        put_small(&self.filesystem, directory, &[], marker.clone(), Some(Precondition::Absent))
             .await?;
         self.forget(directory);
         if self.filesystem.kind(&directory.mount) == StoreKind::Objects {
@@ -147,7 +147,7 @@ impl Directories {
             }
             let time = time.unwrap_or_else(|| self.time(directory).0);
             let attributes = new_marker(0o755, Some(time), ownership);
-            put_small(&self.filesystem, &marker, (&[], attributes.clone()), None).await?;
+            put_small(&self.filesystem, &marker, &[], attributes.clone(), None).await?;
             Ok(attributes)
         };
         // The caller may write to the directory, which is enough to change its time. No key reaches
@@ -156,7 +156,7 @@ impl Directories {
         let grant = if is_root || change.is_empty() { Grant::internal() } else { current_grant() };
         self.set_stored(directory, &with_grant(grant, write).await?);
         if let Some(waiting) = waiting.filter(|_| !is_root) {
-            self.local.finish(directory, (waiting, true), || self.emptied.remove(directory));
+            self.local.finish(directory, waiting, true, || self.emptied.remove(directory));
         }
         Ok(())
     }
@@ -283,7 +283,7 @@ impl Directories {
         let is_native = self.filesystem.kind(&directory.mount) == StoreKind::Directory;
         let saved = self.save_time(directory, local).await;
         if !saved.as_ref().is_err_and(|error| error.is_transient()) {
-            self.local.finish(directory, (local, is_native || matches!(saved, Ok(true))), || {
+            self.local.finish(directory, local, is_native || matches!(saved, Ok(true)), || {
                 self.emptied.remove(directory);
                 self.expire(directory);
             });

@@ -97,7 +97,8 @@ impl DraftHandle {
     /// Creates and journals the handle for the request of `request`.
     pub(crate) fn new(
         journal: &MountJournal,
-        (draft, access): (Arc<Draft>, OpenMode),
+        draft: Arc<Draft>,
+        access: OpenMode,
         request: Request,
         grant: Grant,
     ) -> Self {
@@ -170,7 +171,7 @@ impl DraftHandle {
             has_writeback: self.has_writeback(),
             is_opener_killed: self.is_opener_killed.load(Ordering::Relaxed),
         };
-        journal.put((RecordKind::DraftHandle, self.number), self.is_lingering().into(), |out| {
+        journal.put(RecordKind::DraftHandle, self.number, self.is_lingering().into(), |out| {
             record.encode(out)
         })
     }

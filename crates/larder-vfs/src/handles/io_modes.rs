@@ -196,7 +196,7 @@ impl IoModes {
     fn register(&self, local: LocalFile) -> Option<Arc<BackingFile>> {
         let on_disk = local.file.metadata().ok()?.ino();
         let id = self.kernel.open_backing(&local.file)?;
-        let slot = self.journal.put((RecordKind::Backing, id.into()), on_disk, |_| ());
+        let slot = self.journal.put(RecordKind::Backing, id.into(), on_disk, |_| ());
         if let Some(last) = self.journal.last_backing_id() {
             last.store(id.into(), Ordering::Relaxed);
         }

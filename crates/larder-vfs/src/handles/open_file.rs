@@ -64,8 +64,10 @@ journal_field!(struct FileRecord { inode, user, path, status, content, backing, 
 impl OpenFile {
     pub(super) fn new(
         stored: Option<Arc<StoredFile>>,
-        (number, inode): (u64, u64),
-        (user, thread): (u32, u32),
+        number: u64,
+        inode: u64,
+        user: u32,
+        thread: u32,
     ) -> Self {
         let (slot, restored, draft, copy, held, is_edited, faults) = Default::default();
         let number = number.into();
@@ -112,7 +114,7 @@ impl OpenFile {
             version.or(self.restored.as_ref().map(|it| (&it.path, &it.status, it.content)));
         let (path, status, content) =
             version.expect("a file was opened by this process or another");
-        journal.put((RecordKind::OpenFile, self.number()), 0, |out| {
+        journal.put(RecordKind::OpenFile, self.number(), 0, |out| {
             // The fields of `FileRecord`, without cloning them for each open.
             (self.inode, self.user).encode(out);
             path.encode(out);

@@ -89,8 +89,10 @@ impl OpenFiles {
         let stored = Arc::new(self.stored_file(handle));
         let file = Arc::new(OpenFile::new(
             Some(Arc::clone(&stored)),
-            (request.id.number(), inode),
-            (request.user, request.thread),
+            request.id.number(),
+            inode,
+            request.user,
+            request.thread,
         ));
         self.table.insert(file.number(), Arc::clone(&file));
         PendingOpen { files: Arc::clone(self), file, stored, is_confirmed: false, mode: None }

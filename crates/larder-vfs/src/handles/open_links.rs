@@ -141,7 +141,7 @@ impl OpenLinks {
     }
 
     fn record(&self, draft: u64, links: &impl JournalField) -> Slot {
-        self.journal.put((RecordKind::OpenLinks, draft), 0, |out| links.encode(out))
+        self.journal.put(RecordKind::OpenLinks, draft, 0, |out| links.encode(out))
     }
 }
 

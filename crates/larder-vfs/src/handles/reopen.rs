@@ -39,9 +39,8 @@ impl OpenFiles {
                 None => None,
             };
             opens.push((record.inode, record.backing));
-            let numbers = (found.key, record.inode);
             let user = record.user;
-            let mut file = OpenFile::new(None, numbers, (user, 0));
+            let mut file = OpenFile::new(None, found.key, record.inode, user, 0);
             file.restored = Some(Box::new(record));
             (file.copy, file.slot) = (copy.into(), found.slot.into());
             self.table.insert(found.key, file);

@@ -161,7 +161,8 @@ impl OpenFile {
     /// all of it. `is_buffered` says whether it will cache this range.
     pub(crate) fn read_held(
         &self,
-        (offset, size): (u64, usize),
+        offset: u64,
+        size: usize,
         is_buffered: bool,
     ) -> Option<(Bytes, bool)> {
         let HeldBytes { bytes, cached, .. } =

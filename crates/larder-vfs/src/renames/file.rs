@@ -128,7 +128,7 @@ impl Renames {
             return Err(abandoned());
         }
         if is_local() {
-            Box::pin(self.rename_locally(draft, (from, to), only_if)).await?;
+            Box::pin(self.rename_locally(draft, from, to, only_if)).await?;
             match permit.filter(|_| draft.is_queued()) {
                 Some(permit) => draft.keep_permit(&permit),
                 None => self.saves.reclaim_name(draft).await,

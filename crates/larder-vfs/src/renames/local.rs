@@ -24,7 +24,8 @@ impl Renames {
     pub(super) async fn rename_locally(
         &self,
         draft: &Arc<Draft>,
-        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
     ) -> Result<()> {
         draft.check_complete()?;

@@ -43,7 +43,7 @@ impl Renames {
                 (earlier, Some(own)) => {
                     let staging = &drafts.staging;
                     let grant = &current_grant();
-                    let copy = staging.copy_one(grant, (journal, rename), (&path, own), earlier);
+                    let copy = staging.copy_one(grant, journal, rename, &path, own, earlier);
                     copy.await?.map(|receipt| receipt.copy)
                 }
                 (_, None) => None,

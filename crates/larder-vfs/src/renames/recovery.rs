@@ -134,7 +134,7 @@ impl Renames {
         let staging = &self.names.drafts_of(&to)?.staging;
         let grant = &current_grant();
         let is_copy = [modified(&source), batched].contains(&modified(&copy))
-            && staging.are_equal(grant, (&from, &source), (&to, &copy)).await?;
+            && staging.are_equal(grant, &from, &source, &to, &copy).await?;
         Ok(is_copy.then_some(copy.version))
     }
 

@@ -89,7 +89,7 @@ impl SavePipeline {
         }
         match saved {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                self.handle_name_conflict(draft, (trigger, was_exclusive), error)
+                self.handle_name_conflict(draft, trigger, was_exclusive, error)
             }
             Ok(()) if is_new_version && !has_permit && self.namespace.is_object_store(&path) => {
                 Box::pin(self.check_hides_nothing(&path, began)).await
@@ -127,7 +127,8 @@ impl SavePipeline {
     fn handle_name_conflict(
         &self,
         draft: &Arc<Draft>,
-        (trigger, was_exclusive): (SaveTrigger, bool),
+        trigger: SaveTrigger,
+        was_exclusive: bool,
         error: Error,
     ) -> Result<()> {
         let reason = "another client created the file in the meantime";

@@ -14,7 +14,8 @@ use crate::request::current_grant;
 pub(crate) async fn put_small(
     filesystem: &Filesystem,
     path: &Path,
-    (content, attributes): (&[u8], Attributes),
+    content: &[u8],
+    attributes: Attributes,
     only_if: Option<Precondition>,
 ) -> Result<FileStatus> {
     let write = || {

@@ -18,7 +18,8 @@ impl Versions {
     pub(super) async fn advance(
         &self,
         number: u64,
-        (path, base): (&Path, Option<&FileStatus>),
+        path: &Path,
+        base: Option<&FileStatus>,
         found: &FileStatus,
         least: Succession,
     ) -> Result<()> {
@@ -30,7 +31,7 @@ impl Versions {
         };
         let succession = match base {
             Some(base) if identity::is_unchanged(base, found) => {
-                self.follow_metadata((number, &inode), base, found);
+                self.follow_metadata(number, &inode, base, found);
                 return Ok(());
             }
             Some(base) if base.length > 0 => self.succession(path, base, found),
@@ -41,7 +42,7 @@ impl Versions {
         // It is another file, with equal content.
         if let Some(base) = base.filter(|base| base.version == found.version) {
             match &*inode {
-                _ if succession >= least => self.follow_metadata((number, &inode), base, found),
+                _ if succession >= least => self.follow_metadata(number, &inode, base, found),
                 Inode::Draft(draft) => draft.mark_base_replaced(),
                 _ => {}
             }
@@ -54,31 +55,31 @@ impl Versions {
             let kind = self.namespace.filesystem.kind(&path.mount);
             let base = base.filter(|it| has_same_content(kind, it, found));
             if let (Inode::Draft(_), Some(base)) = (&*inode, base) {
-                self.follow_metadata((number, &inode), base, found);
+                self.follow_metadata(number, &inode, base, found);
             }
             return Ok(());
         }
         let draft = match &*inode {
             Inode::Draft(draft) if draft.can_rebase() => match this.hold_or_release(draft) {
                 None if draft.retired_version().is_some() => {
-                    return Box::pin(self.advance(number, (path, base), found, least)).await;
+                    return Box::pin(self.advance(number, path, base, found, least)).await;
                 }
                 hold => hold,
             },
             Inode::Draft(draft) => {
                 if let Some(base) = base {
-                    self.follow_metadata((number, &inode), base, found);
+                    self.follow_metadata(number, &inode, base, found);
                     draft.rebase_overwrite(base, found);
                 }
                 None
             }
             Inode::File(_, status) if base.is_some_and(|it| it.version == status.version) => {
-                this.advance_stored(number, (path, status), found).await?
+                this.advance_stored(number, path, status, found).await?
             }
             _ => None,
         };
         let Some(draft) = draft else { return Ok(()) };
-        this.advance_draft(number, draft, (path, base), found).await
+        this.advance_draft(number, draft, path, base, found).await
     }
 
     /// Rebases a draft on `found`, in a task that ends even if this call is canceled.
@@ -86,7 +87,8 @@ impl Versions {
         self: &Arc<Self>,
         number: u64,
         draft: DraftHold,
-        (path, base): (&Path, Option<&FileStatus>),
+        path: &Path,
+        base: Option<&FileStatus>,
         found: &FileStatus,
     ) -> Result<()> {
         let this = Arc::clone(self);
@@ -116,7 +118,8 @@ impl Versions {
     async fn advance_stored(
         self: &Arc<Self>,
         number: u64,
-        (path, base): (&Path, &FileStatus),
+        path: &Path,
+        base: &FileStatus,
         found: &FileStatus,
     ) -> Result<Option<DraftHold>> {
         let old = Inode::File(path.clone(), base.clone());
@@ -147,12 +150,7 @@ impl Versions {
     }
 
     /// Shows the owners, permissions and time that another writer has given to the same version.
-    fn follow_metadata(
-        &self,
-        (number, inode): (u64, &Inode),
-        base: &FileStatus,
-        found: &FileStatus,
-    ) {
+    fn follow_metadata(&self, number: u64, inode: &Inode, base: &FileStatus, found: &FileStatus) {
         match inode {
             Inode::Draft(draft) => {
                 draft.rebase_metadata(base, found, self.names.defaults.stat(found))

@@ -172,7 +172,7 @@ impl Versions {
                     }
                     found => found?.status,
                 };
-                match self.advance(number, (&path, base.as_ref()), &found, least).await {
+                match self.advance(number, &path, base.as_ref(), &found, least).await {
                     // Another node may have replaced that version while it was being read.
                     Err(_) if unreadable.as_ref() != Some(&found.version) => {
                         unreadable = Some(found.version);
@@ -240,8 +240,7 @@ impl Versions {
                 continue;
             }
             // An inode that can't follow keeps its version, and the name gets another.
-            _ = Box::pin(self.advance(number, (path, Some(&base)), found, Succession::Edited))
-                .await;
+            _ = Box::pin(self.advance(number, path, Some(&base), found, Succession::Edited)).await;
             if let Some((_, Some(now))) = self.names.version_of(number)
                 && self.succession(path, found, &now) >= Succession::Edited
                 && (now.version == found.version || !self.is_current_again(path, found).await)

@@ -31,7 +31,8 @@ impl Versions {
     pub(crate) fn may_expose(
         &self,
         request: Request,
-        (number, path): (u64, &Path),
+        number: u64,
+        path: &Path,
         file: &File,
     ) -> bool {
         let is_writable = self.namespace.is_writable(path);

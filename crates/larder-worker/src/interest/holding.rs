@@ -123,7 +123,7 @@ impl State {
     /// Takes a lease without a registrar, and returns since when it holds.
     fn assume(&mut self, need: Need<'_>, now: Duration) -> Duration {
         let (topic, lease) = self.leases.plan(need);
-        self.leases.grant((topic, u64::MAX), (self.floor, now + lease), now);
+        self.leases.grant(topic, u64::MAX, self.floor, now + lease, now);
         self.floor
     }
 

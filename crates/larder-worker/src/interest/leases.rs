@@ -59,8 +59,10 @@ impl Leases {
     /// Begins or extends a lease, unless it was released after the request `sequence`.
     pub(super) fn grant(
         &mut self,
-        (topic, sequence): (Topic, u64),
-        (since, until): (Duration, Duration),
+        topic: Topic,
+        sequence: u64,
+        since: Duration,
+        until: Duration,
         now: Duration,
     ) {
         let new = InterestLease { since, until, used: now, released: 0 };
@@ -145,13 +147,13 @@ mod tests {
         let key = Key::new("a").unwrap();
         let mut leases = Leases::default();
         let need = Need::file(&mount, &key);
-        leases.grant((need.topic(), 1), (SECOND, 120 * SECOND), SECOND);
+        leases.grant(need.topic(), 1, SECOND, 120 * SECOND, SECOND);
         assert_eq!(leases.find(need, 59 * SECOND), Some(SECOND));
         assert_eq!(leases.find(need, 60 * SECOND), None);
-        leases.grant((need.topic(), 2), (60 * SECOND, 180 * SECOND), 60 * SECOND);
+        leases.grant(need.topic(), 2, 60 * SECOND, 180 * SECOND, 60 * SECOND);
         assert_eq!(leases.find(need, 60 * SECOND), Some(SECOND), "it was renewed in time");
         leases.release((need.topic(), 4), 61 * SECOND);
-        leases.grant((need.topic(), 3), (60 * SECOND, 181 * SECOND), 62 * SECOND);
+        leases.grant(need.topic(), 3, 60 * SECOND, 181 * SECOND, 62 * SECOND);
         assert_eq!(leases.find(need, 62 * SECOND), None, "a late grant follows a release");
     }
 }

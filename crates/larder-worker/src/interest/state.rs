@@ -182,7 +182,7 @@ impl Interests {
                 state.declaration == request.declaration && state.phase != Phase::Changing;
             match &reply {
                 Ok(reply) if is_current => {
-                    self.grant(mount, &mut state, (request, requests.sent), reply)
+                    self.grant(mount, &mut state, request, requests.sent, reply)
                 }
                 Err(error) if is_current => {
                     tracing::debug!(%node, %error, "a registrar has failed");
@@ -209,7 +209,8 @@ impl Interests {
         &self,
         mount: &Mount,
         state: &mut State,
-        (request, sent): (&InterestRequest, Duration),
+        request: &InterestRequest,
+        sent: Duration,
         reply: &InterestReply,
     ) {
         let now = self.clock.since_boot();
@@ -228,7 +229,7 @@ impl Interests {
                 }
                 None => {}
             }
-            state.leases.grant((*topic, request.sequence), (since, sent + *lease), now);
+            state.leases.grant(*topic, request.sequence, since, sent + *lease, now);
         }
     }
 

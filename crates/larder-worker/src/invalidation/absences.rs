@@ -74,7 +74,8 @@ impl Invalidator {
         &self,
         mount: &Mount,
         request: &ListRequest,
-        (before, listed): (Option<&CachedListing>, &mut CachedListing),
+        before: Option<&CachedListing>,
+        listed: &mut CachedListing,
         page_age: Duration,
     ) -> Option<WatermarkRise> {
         let ages = listed.page.entries.iter().filter_map(|entry| {

@@ -47,7 +47,8 @@ impl Invalidator {
     pub(crate) fn new(
         resources: &Resources,
         listing: &ListingState,
-        (metadata, rules): (&Arc<MetadataCache>, &Arc<RuleEngine>),
+        metadata: &Arc<MetadataCache>,
+        rules: &Arc<RuleEngine>,
         replaced: &Arc<ReplacedVersions>,
         interests: &Arc<Interests>,
     ) -> Arc<Self> {
@@ -109,7 +110,8 @@ impl Invalidator {
     fn record_gone(&self, mount: &Mount, path: &Path, version: &Version) -> Option<FileStatus> {
         let known = self.metadata.cached_metadata(path)?;
         let verdict = mount.verdict(
-            (Subject::Listing, path.key.name()),
+            Subject::Listing,
+            path.key.name(),
             known.trusted_at(),
             self.clock.steady(),
         );

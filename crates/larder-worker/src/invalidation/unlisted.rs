@@ -96,14 +96,14 @@ impl Invalidator {
         if has_conflict {
             timeline.record_change(key, self.clock.timestamp());
         } else if let Some(content) = content.filter(|_| timeline.last_answer(key) <= sent) {
-            self.release_pin(mount, (&path, content), sent);
+            self.release_pin(mount, &path, content, sent);
         }
         !has_conflict
     }
 
     /// Lets the cache evict a pinned file that a listing lacks. Nobody may ever ask for it again,
     /// which is how other files are found to be gone. It is pinned again if it reappears.
-    fn release_pin(&self, mount: &Mount, (path, content): (&Path, ContentId), sent: Timestamp) {
+    fn release_pin(&self, mount: &Mount, path: &Path, content: ContentId, sent: Timestamp) {
         if self.pages.rule_of(content).is_some_and(|rule| rule.pin_bytes > 0) {
             self.pages.classify(content, ContentClass::NONE);
             mount.history.timeline.record_change(&path.key, sent);

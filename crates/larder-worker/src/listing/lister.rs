@@ -223,7 +223,7 @@ impl Lister {
         let listed = self.get_or_fetch_listing(mount, request.clone(), need).await?;
         if listed.complete_at >= watermark
             || !shows_absence(&listed.page)
-            || !self.is_fresh(mount, (&request, &listed))
+            || !self.is_fresh(mount, &request, &listed)
         {
             return Ok(listed);
         }
@@ -250,7 +250,7 @@ impl Lister {
         let key = list_key(mount, request);
         let cached = self.listings.get(&key);
         if let Some(listed) = &cached
-            && self.is_recent_enough(mount, (&key.request, listed), recency)
+            && self.is_recent_enough(mount, &key.request, listed, recency)
         {
             return Ok(listed.clone());
         }
@@ -307,7 +307,7 @@ impl Lister {
                 is_own = true;
                 let this = Arc::clone(self);
                 let mount = Arc::clone(mount);
-                this.fetch_listing(mount, key.clone(), (recency, requester), priority)
+                this.fetch_listing(mount, key.clone(), recency, requester, priority)
             };
             // Listings for jobs also run at foreground priority: one request covers a thousand
             // files.
@@ -319,7 +319,7 @@ impl Lister {
             // The request is older than this call, so its answer counts only if it is still cached.
             let cached = self.listings.get(key);
             if let Some(listed) =
-                cached.filter(|it| self.is_recent_enough(mount, (&key.request, it), recency))
+                cached.filter(|it| self.is_recent_enough(mount, &key.request, it, recency))
             {
                 return Ok(listed);
             }
@@ -329,10 +329,11 @@ impl Lister {
     fn is_recent_enough(
         &self,
         mount: &Mount,
-        (request, listed): (&ListRequest, &CachedListing),
+        request: &ListRequest,
+        listed: &CachedListing,
         recency: ListingRecency,
     ) -> bool {
-        self.is_fresh(mount, (request, listed))
+        self.is_fresh(mount, request, listed)
             && match recency {
                 ListingRecency::Fresh => true,
                 ListingRecency::Since(time) => listed.sent >= time,
@@ -343,7 +344,7 @@ impl Lister {
     /// Returns the cached page for a request, unless it has expired.
     pub(crate) fn fresh_page(&self, mount: &Mount, request: ListRequest) -> Option<CachedListing> {
         let key = list_key(mount, request);
-        self.listings.get(&key).filter(|listed| self.is_fresh(mount, (&key.request, listed)))
+        self.listings.get(&key).filter(|listed| self.is_fresh(mount, &key.request, listed))
     }
 
     /// Returns a cached page that is no longer fresh.
@@ -353,7 +354,7 @@ impl Lister {
         request: ListRequest,
     ) -> Option<CachedListing> {
         let key = list_key(mount, request);
-        self.listings.get(&key).filter(|listed| !self.is_fresh(mount, (&key.request, listed)))
+        self.listings.get(&key).filter(|listed| !self.is_fresh(mount, &key.request, listed))
     }
 
     fn age(&self, listed: &CachedListing) -> Duration {
@@ -368,29 +369,31 @@ impl Lister {
     fn may_serve_stale_listing(&self, mount: &Mount, prefix: &str, listed: &CachedListing) -> bool {
         // A page lasts as long as its files do: on an immutable mount, until a change is reported.
         let checked = listed.is_current.then(|| listed.sent.millis());
-        mount.verdict((Subject::File, prefix), checked, self.clock.steady()).is_fresh()
+        mount.verdict(Subject::File, prefix, checked, self.clock.steady()).is_fresh()
             || mount.allows_stale(prefix, self.age(listed))
     }
 
     pub(super) fn is_fresh(
         &self,
         mount: &Mount,
-        (request, listed): (&ListRequest, &CachedListing),
+        request: &ListRequest,
+        listed: &CachedListing,
     ) -> bool {
         let checked = listed.is_current.then(|| listed.sent.millis());
-        mount.listing_verdict((request, &listed.page), checked, self.clock.steady()).is_fresh()
+        mount.listing_verdict(request, &listed.page, checked, self.clock.steady()).is_fresh()
     }
 
     async fn fetch_listing(
         self: Arc<Self>,
         mount: Arc<Mount>,
         key: ListKey,
-        (recency, requester): (ListingRecency, Requester),
+        recency: ListingRecency,
+        requester: Requester,
         priority: Priority,
     ) -> Result<CachedListing> {
         // Another caller may have filled the cache since this caller checked it.
         if let Some(listed) = self.listings.get(&key)
-            && self.is_recent_enough(&mount, (&key.request, &listed), recency)
+            && self.is_recent_enough(&mount, &key.request, &listed, recency)
         {
             return Ok(listed);
         }
@@ -399,13 +402,13 @@ impl Lister {
         for recency in [recency, ListingRecency::Since(started)] {
             let relayed = self.fetch_listing_from_owner(&mount, &key.request, recency).await;
             let Some(listed) = relayed else { break };
-            let listed = self.cache_listing(&mount, &key, listed, (started, requester)).await;
+            let listed = self.cache_listing(&mount, &key, listed, started, requester).await;
             if listed.is_current || listed.sent >= started {
                 return Ok(listed);
             }
         }
         let listed = self.fetch_listing_from_store(&mount, &key.request, &priority).await?;
-        Ok(self.cache_listing(&mount, &key, listed, (started, requester)).await)
+        Ok(self.cache_listing(&mount, &key, listed, started, requester).await)
     }
 
     /// Caches a page that this node asked for at the time `started`.
@@ -414,7 +417,8 @@ impl Lister {
         mount: &Arc<Mount>,
         key: &ListKey,
         mut listed: CachedListing,
-        (started, requester): (Timestamp, Requester),
+        started: Timestamp,
+        requester: Requester,
     ) -> CachedListing {
         listed.has_unlisted_markers = mount.storage.has_unlisted_markers();
         self.drop_false_prefixes(mount, &mut listed.page, started).await;
@@ -422,8 +426,7 @@ impl Lister {
         let request = &key.request;
         let before = self.listings.get(key);
         let age = started.since(listed.sent);
-        let rise =
-            self.invalidator.observe_page(mount, request, (before.as_ref(), &mut listed), age);
+        let rise = self.invalidator.observe_page(mount, request, before.as_ref(), &mut listed, age);
         if let Some(rise) = rise.filter(|_| requester == Requester::ThisNode) {
             self.invalidator.share_watermark(mount, rise).await;
         }

@@ -56,7 +56,7 @@ impl Lister {
         let age = age.min(age_max);
         let listed = self.listings.listing(request, page, now.before(age));
         // Check the page against this node's freshness setting, since the owner's may differ.
-        Some(listed).filter(|it| age.is_zero() || self.is_fresh(mount, (request, it)))
+        Some(listed).filter(|it| age.is_zero() || self.is_fresh(mount, request, it))
     }
 
     /// Returns a page that is at most `age_max` old, and caches the metadata of its files. Nodes
@@ -91,7 +91,7 @@ impl Lister {
         let key = list_key(mount, request);
         let now = self.clock.timestamp();
         let is_expired =
-            self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, (&key.request, &it)));
+            self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, &key.request, &it));
         let since = if is_expired { now } else { now.before(age_max) };
         let recency = ListingRecency::Since(since);
         let listed = self.fetch_listing_shared(mount, &key, recency, Requester::Peer).await?;

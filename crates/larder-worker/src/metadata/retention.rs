@@ -74,8 +74,8 @@ impl MetadataSweeper {
         };
         let subject =
             if known.state == PathState::Absent { Subject::Absence } else { Subject::File };
-        let usable = mount.verdict((subject, path.key.name()), known.trusted_at(), now).is_fresh()
-            && !crowded;
+        let usable =
+            mount.verdict(subject, path.key.name(), known.trusted_at(), now).is_fresh() && !crowded;
         match &known.state {
             PathState::Absent => usable,
             PathState::Present(status) => {

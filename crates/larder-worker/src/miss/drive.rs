@@ -87,7 +87,7 @@ impl Fetcher {
         let generation = file.mount.history.generation.load(Ordering::SeqCst);
         let task = self.new_task(file, fetch, prediction);
         let mut driving = waits.run(async move {
-            let result = this.pump((&task, generation), body, stream).await;
+            let result = this.pump(&task, generation, body, stream).await;
             if let Err(error) = &result
                 && error.kind() == ErrorKind::Stale
             {
@@ -112,7 +112,8 @@ impl Fetcher {
     /// Transfers bytes until the fetch is complete, no reader wants more, or the store fails.
     async fn pump(
         self: &Arc<Self>,
-        (task, generation): (&FetchTask, u64),
+        task: &FetchTask,
+        generation: u64,
         mut body: Option<FetchBody>,
         mut stream: StreamTracker,
     ) -> Result<()> {

@@ -116,8 +116,10 @@ impl Fetcher {
         self: &Arc<Self>,
         mount: &Arc<Mount>,
         path: &Path,
-        (content, checked): (Content, UnixMillis),
-        (priority, prediction): (Priority, Prediction),
+        content: Content,
+        checked: UnixMillis,
+        priority: Priority,
+        prediction: Prediction,
     ) -> Option<FetchReader> {
         let Content { status, range, body } = content;
         let start = range.start.div_ceil(PAGE_SIZE) * PAGE_SIZE;
@@ -143,7 +145,7 @@ impl Fetcher {
             // before the caller starts reading.
             self.replaced.readers.enter(whole, self.clock.elapsed());
             // Stop at the end of the first gap, so that cached data is not fetched again.
-            let missing = self.coalesce((mount, whole), ByteRange::new(start, start), end, end);
+            let missing = self.coalesce(mount, whole, ByteRange::new(start, start), end, end);
             fetch.truncate(page::align(missing, whole.length).end);
             self.replaced.readers.leave(whole.id, self.clock.elapsed());
         }
@@ -219,7 +221,8 @@ impl Fetcher {
     /// `wanted_end` is the end of the range that the reader needs.
     pub(crate) fn coalesce(
         &self,
-        (mount, content): (&Mount, FileContent),
+        mount: &Mount,
+        content: FileContent,
         first: ByteRange,
         end: u64,
         wanted_end: u64,

@@ -144,7 +144,7 @@ impl Fetcher {
         while let FetchSource::Peer(owner) = fetch.selector.source() {
             let relay_offer = fetch.selector.relay_offer().filter(|_| can_relay);
             let offering = PieceRequest { relay_offer, ..request.clone() };
-            let read = self.router.batcher.read((peers, owner), offering);
+            let read = self.router.batcher.read(peers, owner, offering);
             let reply = match self.router.with_owner_timeout(&file.mount, owner, read).await {
                 Ok(reply) => reply,
                 Err(error) => {

@@ -20,7 +20,8 @@ impl Mount {
     /// Decides whether metadata about `key` that was requested at the time `checked` may be used.
     pub(crate) fn verdict(
         &self,
-        (subject, key): (Subject, &str),
+        subject: Subject,
+        key: &str,
         checked: Option<UnixMillis>,
         now: UnixMillis,
     ) -> Verdict {
@@ -39,7 +40,8 @@ impl Mount {
     /// show, has a say.
     pub(crate) fn listing_verdict(
         &self,
-        (request, page): (&ListRequest, &ListPage),
+        request: &ListRequest,
+        page: &ListPage,
         checked: Option<UnixMillis>,
         now: UnixMillis,
     ) -> Verdict {
@@ -68,7 +70,7 @@ impl Mount {
     /// unavailable.
     pub(crate) fn allows_stale(&self, key: &str, age: Duration) -> bool {
         let by_rule =
-            self.freshness_rules.with_rule((&self.record.name, key), |it| it.stale_if_error);
+            self.freshness_rules.with_rule(&self.record.name, key, |it| it.stale_if_error);
         let Some(grace) = by_rule.or(self.record.stale_if_error) else { return false };
         match self.freshness_of(key) {
             Freshness::Immutable => true,
@@ -97,7 +99,7 @@ impl Mount {
     /// Applies `read` to the rule for `key`, if rules can change this mount's freshness.
     fn with_rule<T>(&self, key: &str, read: impl FnOnce(&FreshnessRule) -> Option<T>) -> Option<T> {
         let is_fixed = self.has_index() || self.record.freshness == Freshness::Always;
-        if is_fixed { None } else { self.freshness_rules.with_rule((&self.record.name, key), read) }
+        if is_fixed { None } else { self.freshness_rules.with_rule(&self.record.name, key, read) }
     }
 
     fn verdict_under(

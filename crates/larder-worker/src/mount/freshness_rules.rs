@@ -71,7 +71,8 @@ impl FreshnessRules {
     /// Applies `read` to the rule for a file or directory.
     pub(super) fn with_rule<T>(
         &self,
-        (mount, key): (&MountName, &str),
+        mount: &MountName,
+        key: &str,
         read: impl FnOnce(&FreshnessRule) -> Option<T>,
     ) -> Option<T> {
         let rules = self.is_used.load(Ordering::Acquire).then(|| self.rules.read())?;

@@ -80,7 +80,7 @@ impl Opener {
             (mount.file_id(&path.key).to_string(), cached.map(|status| status.version))
         };
         let response =
-            self.router.batcher.open((peers, owner), peer_request(mount, request), describe);
+            self.router.batcher.open(peers, owner, peer_request(mount, request), describe);
         match self.answer_of_owner(self.router.with_owner_timeout(mount, owner, response)).await {
             Ok(PeerResponse::Status(status, age)) => OpenStrategy::FromPeer(status, age),
             Ok(_) | Err(_) => OpenStrategy::Status,
@@ -138,7 +138,8 @@ impl Opener {
     /// Returns this node's metadata of a file for a peer, if it is fresh and at most `age_max` old.
     pub(crate) fn cached_for_peer(
         &self,
-        (mount, path): (&Mount, &Path),
+        mount: &Mount,
+        path: &Path,
         intent: OpenIntent,
         age_max: Duration,
     ) -> Option<(FileStatus, Duration)> {

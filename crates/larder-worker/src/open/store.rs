@@ -124,9 +124,17 @@ impl Opener {
                 // Register the fetch first, so that a reader that finds the metadata also finds the
                 // fetch.
                 let status = content.status.clone();
-                let body = (content, requested_at.millis());
-                let cause = (priority, prediction(file.intent, status.length));
-                let fetch = self.fetcher.adopt_body(mount, path, body, cause).map(Arc::new);
+                let fetch = self
+                    .fetcher
+                    .adopt_body(
+                        mount,
+                        path,
+                        content,
+                        requested_at.millis(),
+                        priority,
+                        prediction(file.intent, status.length),
+                    )
+                    .map(Arc::new);
                 Ok(ResolvedFile { fetch, ..self.cache_opened(mount, path, status, requested_at) })
             }
             (Ok(OpenResponse::Unchanged), Some(status)) => {
@@ -366,7 +374,7 @@ impl Opener {
         mount.allows_stale(path.key.name(), now.since(known.checked_at))
             || (self.rules.commit_file(mount, path).is_some()
                 && mount
-                    .verdict((Subject::File, path.key.name()), known.trusted_at(), now)
+                    .verdict(Subject::File, path.key.name(), known.trusted_at(), now)
                     .is_fresh())
     }
 

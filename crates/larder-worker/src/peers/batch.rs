@@ -54,7 +54,8 @@ impl CallBatcher {
     /// node already has.
     pub(crate) async fn open(
         self: &Arc<Self>,
-        (peers, node): (&Arc<dyn Peers>, WorkerId),
+        peers: &Arc<dyn Peers>,
+        node: WorkerId,
         request: PeerRequest,
         describe: impl FnOnce() -> (String, Option<Version>),
     ) -> Result<PeerResponse> {
@@ -88,7 +89,8 @@ impl CallBatcher {
     /// Sends a notification, combined with others if many to that peer are in flight.
     pub(crate) async fn tell(
         self: &Arc<Self>,
-        (peers, node): (&Arc<dyn Peers>, WorkerId),
+        peers: &Arc<dyn Peers>,
+        node: WorkerId,
         request: PeerRequest,
     ) -> Result<PeerResponse> {
         let in_flight = self.telling.lock().entry(node).or_default().enter();
@@ -104,7 +106,8 @@ impl CallBatcher {
     /// Reads a range from its owner, unless it came with the open.
     pub(crate) async fn read(
         self: &Arc<Self>,
-        (peers, node): (&Arc<dyn Peers>, WorkerId),
+        peers: &Arc<dyn Peers>,
+        node: WorkerId,
         request: PieceRequest,
     ) -> Result<PieceReply> {
         if let Some(scope) = BatchScope::current() {

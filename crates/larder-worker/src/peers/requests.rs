@@ -113,7 +113,9 @@ impl PeerRouter {
     /// Returns the peers that have data of this version cached, largest amount first.
     pub(crate) async fn holders_of(
         &self,
-        (mount, path, status): (&Mount, &Path, &FileStatus),
+        mount: &Mount,
+        path: &Path,
+        status: &FileStatus,
         piece: Option<(Piece, ByteRange)>,
     ) -> Vec<NodeResidency> {
         let Some(peers) = self.peers(mount) else { return Vec::new() };

@@ -154,7 +154,7 @@ impl PeerRouter {
         let peers = self.cluster().ok_or_else(|| Error::unavailable("this node has no peers"))?;
         let late = || Error::unavailable("a peer has timed out");
         self.clock
-            .timeout(TELL_WAIT_MAX, self.batcher.tell((peers, node), request))
+            .timeout(TELL_WAIT_MAX, self.batcher.tell(peers, node, request))
             .await
             .ok_or_else(late)?
     }

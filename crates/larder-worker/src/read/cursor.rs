@@ -61,7 +61,8 @@ impl ContentReader {
         self: &Arc<Self>,
         mount: &Arc<Mount>,
         path: &Path,
-        (status, checked): (&FileStatus, UnixMillis),
+        status: &FileStatus,
+        checked: UnixMillis,
         range: ByteRange,
     ) -> ReadCursor {
         let version = status.version.clone();
@@ -468,7 +469,8 @@ impl ReadCursor {
     /// Merges the first gap with later gaps up to `end` into the range of one request.
     fn coalesce(&self, first: ByteRange, end: u64) -> ByteRange {
         self.source.fetcher.coalesce(
-            (&self.file.mount, self.content),
+            &self.file.mount,
+            self.content,
             first,
             end,
             self.wanted_end().max(end.min(self.far_end())),

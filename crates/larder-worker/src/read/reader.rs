@@ -85,7 +85,7 @@ impl Reader {
         let range = request.span.resolve(opened.status.length);
         let rest = range.unwrap_or(ByteRange::new(0, 0));
         let mut cursor =
-            self.contents.cursor(&mount, &request.path, (&opened.status, opened.checked), rest);
+            self.contents.cursor(&mount, &request.path, &opened.status, opened.checked, rest);
         if request.origin == ReadOrigin::ReferredPeer {
             cursor.purpose = CursorPurpose::Relay;
             let outcome = opened.outcome;

@@ -64,7 +64,7 @@ impl UncachedReader {
         let mount = self.mounts.get(&path.mount)?;
         let condition = version.map_or(Condition::None, Condition::Match);
         let Content { status, body, range } =
-            open((&mount, &priority), &path, span, &condition).await?;
+            open(&mount, &priority, &path, span, &condition).await?;
         let condition = Condition::Match(status.version.clone());
         let position = range.start;
         let end = range.end;
@@ -78,7 +78,8 @@ impl UncachedReader {
 }
 
 async fn open(
-    (mount, priority): (&Mount, &Priority),
+    mount: &Mount,
+    priority: &Priority,
     path: &Path,
     span: RangeSpec,
     condition: &Condition,
@@ -112,7 +113,7 @@ impl ResumableBody {
             }
             let span = RangeSpec::Range(ByteRange::new(self.position, self.end));
             self.body =
-                open((&self.mount, &self.priority), &self.path, span, &self.condition).await?.body;
+                open(&self.mount, &self.priority, &self.path, span, &self.condition).await?.body;
         }
     }
 }

@@ -74,7 +74,7 @@ impl Explainer {
             explanation.resident_bytes = presence.bytes;
             explanation.total_pages = page::pages_of(all).len() as u64;
             explanation.fetches = self.fetcher.fetches.count(content.id);
-            explanation.holders = self.router.holders_of((&mount, path, &status), None).await;
+            explanation.holders = self.router.holders_of(&mount, path, &status, None).await;
             explanation.status = Some(status);
         }
         Ok(explanation)

@@ -199,7 +199,7 @@ impl Loader {
         // Read whole pages, so that the last one has arrived when the cached bytes are counted.
         let pages = larder_core::page::align(range, opened.status.length);
         let mut cursor =
-            self.contents.cursor(mount, &request.path, (&opened.status, opened.checked), pages);
+            self.contents.cursor(mount, &request.path, &opened.status, opened.checked, pages);
         cursor.purpose = request.predictor.map_or(CursorPurpose::Load, CursorPurpose::Prefetch);
         cursor.for_peer = for_peer;
         cursor.set_initial_fetch(opened.fetch);
@@ -356,7 +356,7 @@ impl Loader {
             if here == range.length() {
                 return here;
             }
-            let holders = self.router.holders_of((mount, path, status), Some((piece, range))).await;
+            let holders = self.router.holders_of(mount, path, status, Some((piece, range))).await;
             holders.iter().fold(here, |most, it| most.max(it.bytes)).min(range.length())
         });
         counts.buffered(CONCURRENT_PIECES).collect::<Vec<_>>().await.iter().sum()
@@ -366,7 +366,7 @@ impl Loader {
     async fn stored_bytes(&self, mount: &Mount, path: &Path, status: &FileStatus) -> u64 {
         let content = mount.content(&path.key, status);
         let all = ByteRange::new(0, status.length);
-        let holders = self.router.holders_of((mount, path, status), None).await;
+        let holders = self.router.holders_of(mount, path, status, None).await;
         let there: u64 = holders.iter().map(|it| it.bytes).sum();
         status.length.min(self.resident_bytes(content, all) + there)
     }

@@ -37,8 +37,7 @@ impl Loader {
             return Ok(None);
         }
         let range = ByteRange::new(wanted.start, wanted.start + granted);
-        let mut cursor =
-            self.contents.cursor(&mount, &path, (&opened.status, opened.checked), range);
+        let mut cursor = self.contents.cursor(&mount, &path, &opened.status, opened.checked, range);
         cursor.purpose = CursorPurpose::Prefetch(Predictor::Announced);
         cursor.ahead = if length <= SMALL_FILE_MAX { length } else { 0 };
         cursor.set_initial_fetch(opened.fetch);

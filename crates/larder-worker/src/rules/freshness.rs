@@ -33,7 +33,7 @@ impl RuleEngine {
     /// Decides whether a cached entry may be used without revalidation.
     pub(crate) fn verdict(&self, mount: &Mount, path: &Path, known: &MetadataEntry) -> Verdict {
         let subject = self.subject(mount, path, known.state != PathState::Absent);
-        mount.verdict((subject, path.key.name()), known.trusted_at(), self.clock.steady())
+        mount.verdict(subject, path.key.name(), known.trusted_at(), self.clock.steady())
     }
 
     /// Returns for how much longer a file's or directory's metadata may be used at this `age`.
@@ -43,7 +43,7 @@ impl RuleEngine {
         let now = self.clock.steady();
         let age = i64::try_from(age.as_millis()).ok();
         mount
-            .verdict((subject, path.key.name()), age.map(|age| UnixMillis(now.0 - age)), now)
+            .verdict(subject, path.key.name(), age.map(|age| UnixMillis(now.0 - age)), now)
             .lifetime
     }
 
@@ -93,7 +93,7 @@ impl RuleEngine {
         let key = path.key.name();
         let now = self.clock.steady();
         if self.has_write_once_name(mount, path) && !mount.doubts_access(key, now) {
-            mount.verdict((Subject::WriteOnceFile, key), known.trusted_at(), now).is_fresh()
+            mount.verdict(Subject::WriteOnceFile, key, known.trusted_at(), now).is_fresh()
         } else {
             self.verdict(mount, path, known).is_fresh()
         }

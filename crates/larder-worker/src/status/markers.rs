@@ -40,7 +40,7 @@ impl StatResolver {
                 return KnownMarker::Unknown;
             }
             let age = now.since(known.checked_at);
-            match mount.verdict((Subject::File, key), known.trusted_at(), now).lifetime {
+            match mount.verdict(Subject::File, key, known.trusted_at(), now).lifetime {
                 Some(Duration::MAX) => return KnownMarker::Absent(Duration::ZERO),
                 Some(_) => return KnownMarker::Absent(age),
                 None if mount.outage.is_ongoing(now) && mount.allows_stale(key, age) => {

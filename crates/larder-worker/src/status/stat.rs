@@ -78,8 +78,9 @@ impl StatResolver {
         } else if intent.attributes == Some(MissingAttributes::Checksums) {
             let length = self.metadata.last_status(&request.path).map(|status| status.length);
             if let span @ Some(_) = self.scheduler.stats.record_head(&request.path, length) {
-                let prediction = (Predictor::Head, span);
-                return self.stat_and_load(&mount, &request.path, intent, prediction).await;
+                return self
+                    .stat_and_load(&mount, &request.path, intent, Predictor::Head, span)
+                    .await;
             }
         }
         let opened = self.opener.open_file(&mount, &request.path, intent).await?;
@@ -99,14 +100,19 @@ impl StatResolver {
             && self.contents.fetcher.fetches.covers(mount.content(&path.key, status).id, 0)
         {
             // Read-ahead has sent that request already, and caches the attributes of the response.
-            let version = (status, self.metadata.validated_at(path));
-            let mut cursor = self.contents.cursor(mount, path, version, ByteRange::new(0, 1));
+            let mut cursor = self.contents.cursor(
+                mount,
+                path,
+                status,
+                self.metadata.validated_at(path),
+                ByteRange::new(0, 1),
+            );
             cursor.purpose = CursorPurpose::Prefetch(Predictor::Lookup);
             // If the fetch fails, the request below reports the error.
             let _ = cursor.next_chunk().await;
         }
         let span = self.scheduler.stats.predicted_span(known.map(|status| status.length));
-        self.stat_and_load(mount, path, intent, (Predictor::Lookup, span)).await
+        self.stat_and_load(mount, path, intent, Predictor::Lookup, span).await
     }
 
     /// Counts a stat request and builds its reply.
@@ -123,7 +129,8 @@ impl StatResolver {
         mount: &Arc<Mount>,
         path: &Path,
         intent: OpenIntent,
-        (predictor, span): (Predictor, Option<RangeSpec>),
+        predictor: Predictor,
+        span: Option<RangeSpec>,
     ) -> Result<StatReply> {
         let bypasses_cache = self.rules.bypasses_cache(path);
         let permit = self.scheduler.try_admit(predictor);
@@ -136,7 +143,7 @@ impl StatResolver {
             && let Some((range, permit)) = range.zip(permit)
         {
             let mut cursor =
-                self.contents.cursor(mount, path, (&opened.status, opened.checked), range);
+                self.contents.cursor(mount, path, &opened.status, opened.checked, range);
             cursor.purpose = CursorPurpose::Prefetch(predictor);
             cursor.set_initial_fetch(opened.fetch);
             // Errors are ignored here; a later reader of the file gets them.

@@ -127,7 +127,7 @@ impl DirectoryWitnesses {
     ) -> Option<Duration> {
         let now = self.clock.steady();
         // The longer freshness of a table's files does not extend to its directories.
-        let verdict = mount.verdict((Subject::File, path.key.name()), known.trusted_at(), now);
+        let verdict = mount.verdict(Subject::File, path.key.name(), known.trusted_at(), now);
         let never_expires = verdict.lifetime? == Duration::MAX;
         Some(if never_expires { Duration::ZERO } else { now.since(known.checked_at) })
     }

@@ -194,7 +194,7 @@ impl TreeRun {
             while let Some(files) = self.cached_files(&mut after) {
                 let kinds = self.with_tree(|it| it.sample.kinds())?;
                 for (path, content) in files {
-                    if !self.is_wanted((&path, content), (survey, &kinds), &mut pass) {
+                    if !self.is_wanted(&path, content, survey, &kinds, &mut pass) {
                         continue;
                     }
                     let directory = pass.directory_to_list(&path).filter(|_| lists);
@@ -238,8 +238,10 @@ impl TreeRun {
     /// Returns whether to load a file now, and notes what is left out for now.
     fn is_wanted(
         &self,
-        (path, content): (&Path, FileContent),
-        (survey, kinds): (&Survey, &FileKinds),
+        path: &Path,
+        content: FileContent,
+        survey: &Survey,
+        kinds: &FileKinds,
         pass: &mut Pass,
     ) -> bool {
         if !self.is_loadable(path, content, survey) {

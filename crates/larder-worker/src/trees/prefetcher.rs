@@ -86,7 +86,8 @@ impl TreePrefetcher {
         resources: &Resources,
         foundation: &Foundation,
         fetcher: &Arc<Fetcher>,
-        (lister, loader): (&Arc<Lister>, &Arc<Loader>),
+        lister: &Arc<Lister>,
+        loader: &Arc<Loader>,
     ) -> Self {
         let shared = Arc::new(TreeResources {
             trees: Mutex::default(),

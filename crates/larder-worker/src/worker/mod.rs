@@ -371,7 +371,7 @@ impl Worker {
             ),
             writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, shared),
             forwarder: Forwarder::new(&resources, &publisher, &write_cache, shared),
-            trees: TreePrefetcher::new(&resources, &foundation, &fetcher, (&lister, &loader)),
+            trees: TreePrefetcher::new(&resources, &foundation, &fetcher, &lister, &loader),
             loader,
             purger: Purger::new(&resources, &foundation, &evictor),
             orphans: OrphanRemover::new(&resources),

@@ -96,7 +96,7 @@ impl Worker {
             PeerOperation::Open { key, span, attributes, share, age_max } => {
                 let path = Path::new(envelope.mount, key);
                 self.rules.charge_to(&path, share.as_deref());
-                self.open_for_peer((&mount, path), (span, attributes), age_max).await
+                self.open_for_peer(&mount, path, span, attributes, age_max).await
             }
             PeerOperation::CachedVersion { key } => {
                 let path = Path::new(envelope.mount, key);
@@ -162,14 +162,16 @@ impl Worker {
     /// opens the file.
     async fn open_for_peer(
         &self,
-        (mount, path): (&Arc<Mount>, Path),
-        (span, needs_attributes): (RangeSpec, bool),
+        mount: &Arc<Mount>,
+        path: Path,
+        span: RangeSpec,
+        needs_attributes: bool,
         age_max: Duration,
     ) -> Result<PeerResponse> {
         let attributes = needs_attributes.then_some(MissingAttributes::Checksums);
         let intent =
             OpenIntent { attributes, span: Some(span), from_store: true, ..OpenIntent::STAT };
-        if let Some((status, age)) = self.opener.cached_for_peer((mount, &path), intent, age_max) {
+        if let Some((status, age)) = self.opener.cached_for_peer(mount, &path, intent, age_max) {
             self.revalidator.record(&path, CacheOutcome::Hit, age);
             return Ok(PeerResponse::Status(Some(status), age));
         }

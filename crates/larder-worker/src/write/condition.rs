@@ -67,7 +67,8 @@ impl PreconditionChecker {
         mount: &Mount,
         path: &Path,
         only_if: Option<&Precondition>,
-        (guard, is_bulk): (PreconditionKind, bool),
+        guard: PreconditionKind,
+        is_bulk: bool,
     ) -> Option<Precondition> {
         let is_likely_absent = match only_if? {
             Precondition::Unique => true,
@@ -196,7 +197,8 @@ impl PreconditionChecker {
     pub(super) async fn check_copy_source(
         &self,
         mount: &Mount,
-        (path, to): (&Path, &Path),
+        path: &Path,
+        to: &Path,
         expected: &FileStatus,
     ) -> Result<()> {
         let is_expected = |state| {

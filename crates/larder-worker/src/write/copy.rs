@@ -49,27 +49,28 @@ impl Writer {
         let request = Box::pin(complete_request(&origin, request, &source)).await?;
         let this = Arc::clone(self);
         self.run_change(&Arc::clone(&mount), request.to.key.clone(), async move {
-            this.copy((&origin, &mount), &request, (&source, guard)).await
+            this.copy(&origin, &mount, &request, &source, guard).await
         })
         .await
     }
 
     async fn copy(
         &self,
-        (origin, mount): (&Arc<Mount>, &Mount),
+        origin: &Arc<Mount>,
+        mount: &Mount,
         request: &CopyRequest,
-        (source, guard): (&FileStatus, PreconditionKind),
+        source: &FileStatus,
+        guard: PreconditionKind,
     ) -> Result<FileStatus> {
         let CopyRequest { from, to, only_if, is_bulk, .. } = request;
         let checker = &self.preconditions;
         let urgency = urgency(*is_bulk);
         // A mounted directory does its own check for a job, which ignores the hard link count.
         let precondition = only_if.as_ref().filter(|_| !(*is_bulk && mount.storage.is_directory()));
-        let check = checker.local_precondition(mount, to, precondition, (guard, *is_bulk)).await;
+        let check = checker.local_precondition(mount, to, precondition, guard, *is_bulk).await;
         let _permit = mount.storage.acquire_write_permit().await;
         let started = self.clock.timestamp();
-        if !is_bulk && let Err(error) = checker.check_copy_source(origin, (from, to), source).await
-        {
+        if !is_bulk && let Err(error) = checker.check_copy_source(origin, from, to, source).await {
             return self.finish_write(origin, from, Err(error), started).await;
         }
         let _lock = checker.lock_and_check(mount, to, check.as_ref(), urgency).await?;
@@ -78,7 +79,7 @@ impl Writer {
         let is_unchanged = from == to && request.attributes.is_none();
         let copied = match cached {
             _ if !is_unchanged && (mount.storage.is_s3() || (*is_bulk && from != to)) => {
-                copy_version((origin, mount), request, source, cached).await
+                copy_version(origin, mount, request, source, cached).await
             }
             Some(cached) if from == to && !mount.storage.is_s3() => {
                 update_attributes(mount, request, cached).await
@@ -120,7 +121,8 @@ async fn complete_request(
 
 /// Copies the version `status`.
 async fn copy_version(
-    (origin, mount): (&Mount, &Mount),
+    origin: &Mount,
+    mount: &Mount,
     CopyRequest { from, to, attributes, only_if, is_bulk, .. }: &CopyRequest,
     status: &FileStatus,
     mut cached: Option<CachedSource>,

@@ -85,7 +85,7 @@ impl Writer {
                 only_if.as_ref().filter(|_| !(is_bulk && mount.storage.is_directory()));
             let check = this
                 .preconditions
-                .local_precondition(&mount, &path, precondition, (guard, is_bulk))
+                .local_precondition(&mount, &path, precondition, guard, is_bulk)
                 .await;
             let is_first = PreconditionChecker::must_check_before_upload(
                 &mount,
@@ -221,8 +221,10 @@ impl Writer {
     /// locked from the check on.
     pub(super) async fn checked_write(
         &self,
-        (mount, path): (&Mount, &Path),
-        (check, urgency): (Option<&Precondition>, Urgency),
+        mount: &Mount,
+        path: &Path,
+        check: Option<&Precondition>,
+        urgency: Urgency,
         write: BoxFuture<'_, Result<FileStatus>>,
     ) -> Result<FileStatus> {
         let _lock = self.preconditions.lock_and_check(mount, path, check, urgency).await?;

@@ -91,8 +91,8 @@ impl WorkerFixture {
         let storage = options.storage.clone();
         let storage = storage.unwrap_or_else(|| mounted(&options, Arc::clone(&store), &metrics));
         let budget = MemoryBudget::new(options.memory);
-        let shared = (budget.clone(), Arc::clone(&metrics));
-        let worker = open_with(&options, storage, directory.path(), shared);
+        let worker =
+            open_with(&options, storage, directory.path(), budget.clone(), Arc::clone(&metrics));
         Self { worker, store, clock: options.clock, directory, metrics, budget }
     }
 
@@ -155,8 +155,13 @@ pub(crate) fn open_worker(
     store: Arc<CountingStore>,
     directory: &std::path::Path,
 ) -> Arc<Worker> {
-    let shared = (MemoryBudget::new(options.memory), Arc::new(Metrics::new()));
-    open_with(options, MountedStore::bare(store), directory, shared)
+    open_with(
+        options,
+        MountedStore::bare(store),
+        directory,
+        MemoryBudget::new(options.memory),
+        Arc::new(Metrics::new()),
+    )
 }
 
 /// Returns whether a dropped worker's background tasks still hold the stores in `directory`. The
@@ -170,7 +175,8 @@ fn open_with(
     options: &FixtureOptions,
     storage: MountedStore,
     directory: &std::path::Path,
-    (budget, metrics): (MemoryBudget, Arc<Metrics>),
+    budget: MemoryBudget,
+    metrics: Arc<Metrics>,
 ) -> Arc<Worker> {
     let cache =
         DirectoryOptions { path: directory.join("cache"), capacity: ByteSize(options.capacity) };

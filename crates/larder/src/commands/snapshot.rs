@@ -89,7 +89,7 @@ pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) 
             }
             let path = if inner.is_empty() { &path } else { inner };
             let flags = RestoreFlags { delete, trust_history, yes };
-            return restore(state, (parse_mount_name(snapshot)?, path), flags, format).await;
+            return restore(state, parse_mount_name(snapshot)?, path, flags, format).await;
         }
     };
     let is_list = matches!(request, SnapshotRequest::List(_));
@@ -185,7 +185,8 @@ fn print_removal(removal: &RemovalPlan, format: Format) -> CliResult {
 
 async fn restore(
     state: &Path,
-    (snapshot, wanted): (MountName, &str),
+    snapshot: MountName,
+    wanted: &str,
     RestoreFlags { delete, trust_history, yes }: RestoreFlags,
     format: Format,
 ) -> CliResult {

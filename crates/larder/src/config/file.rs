@@ -60,7 +60,7 @@ impl ConfigReader<'_> {
             let at = key.span().start;
             let Some(value) = values.get(name) else { continue };
             if let Some(field) = root.field(name) {
-                self.leaf(layers.first(""), (root, field), at, value);
+                self.leaf(layers.first(""), root, field, at, value);
                 continue;
             }
             let section = Config::SECTIONS[1..].iter().find(|section| section.name == name);
@@ -130,7 +130,7 @@ impl ConfigReader<'_> {
             let name = key.get_ref().as_ref();
             let at = key.span().start;
             match (section.field(name), values.get(name)) {
-                (Some(field), Some(value)) => self.leaf(entry, (section, field), at, value),
+                (Some(field), Some(value)) => self.leaf(entry, section, field, at, value),
                 _ => self.unknown(section, name, at),
             }
         }
@@ -139,7 +139,8 @@ impl ConfigReader<'_> {
     fn leaf(
         &mut self,
         entry: &mut ConfigTable,
-        (section, field): (&Section, &Field),
+        section: &Section,
+        field: &Field,
         at: usize,
         value: &Value,
     ) {

@@ -43,7 +43,8 @@ struct Admin {
 
 /// Serves the administrative routes of the control socket, and returns the reloader behind them.
 pub(super) fn start(
-    (effective, caches): (&EffectiveConfig, &[ResolvedCache]),
+    effective: &EffectiveConfig,
+    caches: &[ResolvedCache],
     state: &Arc<StateDirectory>,
     log: &LogGuard,
     front_ends: &FrontEnds,

@@ -56,7 +56,8 @@ pub(super) struct PendingJoin {
 /// cluster would run alone.
 pub(super) fn join(
     config: &Config,
-    (id, zone): (WorkerId, String),
+    id: WorkerId,
+    zone: String,
     caches: &[ResolvedCache],
     state: &StateDirectory,
     clock: &Clock,

@@ -92,7 +92,7 @@ impl FrontEnds {
         let http = takeover.http_front_end(config)?.with_tls(tls.http.clone());
         let (credentials, cluster_credentials) = write_credentials_files(state, secret)?;
         let own: Vec<_> = [&credentials].into_iter().chain(&cluster_credentials).cloned().collect();
-        let s3 = s3_front_end(config, (takeover.s3_listener(config)?, &tls), &own, &components)?;
+        let s3 = s3_front_end(config, takeover.s3_listener(config)?, &tls, &own, &components)?;
         publish_endpoints(&components, &tls, &s3, &http);
         let restarter =
             Restarter::new(&takeover, effective, [s3.local_addr(), http.address()], own);
@@ -128,7 +128,7 @@ impl FrontEnds {
             front_ends: addresses.clone(),
             version: env!("CARGO_PKG_VERSION"),
         };
-        let running = spawn((control, http, s3), context, snapshots, &components, &stopping);
+        let running = spawn(control, http, s3, context, snapshots, &components, &stopping);
         Ok(Self {
             addresses,
             credentials,
@@ -224,7 +224,9 @@ impl FrontEnds {
 
 /// Runs the listeners and the background tasks until `stopping` is cancelled.
 fn spawn(
-    (control, http, s3): (ControlFrontEnd, PublicFrontEnd, S3FrontEnd),
+    control: ControlFrontEnd,
+    http: PublicFrontEnd,
+    s3: S3FrontEnd,
     context: HttpContext,
     snapshots: Arc<Snapshots>,
     components: &ServerComponents,
@@ -334,7 +336,8 @@ fn addresses(
 
 fn s3_front_end(
     config: &Config,
-    (listener, tls): (TcpListener, &TlsConfigs),
+    listener: TcpListener,
+    tls: &TlsConfigs,
     own: &[PathBuf],
     components: &ServerComponents,
 ) -> CliResult<S3FrontEnd> {

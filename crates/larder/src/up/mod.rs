@@ -117,7 +117,7 @@ pub(crate) fn run(mut effective: EffectiveConfig, options: &Up, format: Format) 
         None => {}
     }
     let log = start_logging(&effective)?;
-    let ending = run_with(&log, effective, (&invocation, deferred, options), format);
+    let ending = run_with(&log, effective, &invocation, deferred, options, format);
     let ending = ending.map_err(|failure| {
         if !failure.message.is_empty() {
             log.print(&format!("larder: {}", failure.message));
@@ -140,7 +140,9 @@ fn start_logging(effective: &EffectiveConfig) -> CliResult<LogGuard> {
 fn run_with(
     log: &LogGuard,
     effective: EffectiveConfig,
-    (invocation, deferred, options): (&Arc<Invocation>, DeferredSignals, &Up),
+    invocation: &Arc<Invocation>,
+    deferred: DeferredSignals,
+    options: &Up,
     format: Format,
 ) -> CliResult<Ending> {
     let config = &effective.config;
@@ -213,7 +215,7 @@ async fn serve(
     let caches = caches::resolve(&effective.config.cache, &state)?;
     let id = state.worker_id()?;
     let config = &effective.config;
-    let cluster = cluster::join(config, (id, zone), &caches, &state, &clock)?;
+    let cluster = cluster::join(config, id, zone, &caches, &state, &clock)?;
     let schedules = schedules::from_config(config)?;
     let telemetry =
         Telemetry::start(&metrics.requests, config.log.slow_request.0, &id.to_string(), &clock);
@@ -222,7 +224,7 @@ async fn serve(
     let initial = mounts::open(&effective, &seams)?;
     let rejection = takeover.store_rejection();
     let mut probes = StartupProbes::start(&initial.configured_stores(), rejection, options).await?;
-    let components = open(config, &state, (&caches, descriptors), initial, seams).await?;
+    let components = open(config, &state, &caches, descriptors, initial, seams).await?;
     let ServerComponents { worker, filesystem, jobs, mounts, .. } = components.clone();
     mounts.start(rejection).await.map_err(|error| CliError::from_location_error(&error))?;
     let (cluster, secret) = cluster.map(|cluster| cluster.start(&components)).unzip();
@@ -244,7 +246,7 @@ async fn serve(
             detach::leave_session(options);
             announce::started(log, &front_ends, &filesystem, &caches, format);
             let reloader =
-                admin::start((&effective, &caches), &state, log, &front_ends, components.clone());
+                admin::start(&effective, &caches, &state, log, &front_ends, components.clone());
             let job_tasks = schedules::start(&jobs, schedules, effective.mount_point());
             let end = wait_for_shutdown(&mut front_ends, &mut probes, &worker, signals, options);
             let outcome = tokio::select! {
@@ -275,7 +277,8 @@ async fn serve(
 async fn open(
     config: &Config,
     state: &StateDirectory,
-    (caches, descriptors): (&[caches::ResolvedCache], u64),
+    caches: &[caches::ResolvedCache],
+    descriptors: u64,
     initial: InitialMounts,
     seams: StoreContext,
 ) -> CliResult<ServerComponents> {

@@ -148,7 +148,7 @@ impl Takeover {
         runtime: runtime::Handle,
     ) -> Result<Option<KeptMount>> {
         let mount = fuse
-            .map(|(settings, point)| self.mount((&settings, &point), filesystem, backlog, runtime));
+            .map(|(settings, point)| self.mount(&settings, &point, filesystem, backlog, runtime));
         let mount = mount.transpose()?;
         self.inherited.descriptors.clear();
         self.keeper.hold(self.own);
@@ -161,7 +161,8 @@ impl Takeover {
 
     fn mount(
         &mut self,
-        (settings, mountpoint): (&larder_fuse::Settings, &Path),
+        settings: &larder_fuse::Settings,
+        mountpoint: &Path,
         filesystem: &Arc<Filesystem>,
         backlog: &Arc<StagingBacklog>,
         runtime: runtime::Handle,
@@ -220,7 +221,7 @@ impl Takeover {
             };
             let descriptor = self.inherited.descriptors.remove(BARE);
             let bare =
-                descriptor.and_then(|it| BareMountpoint::inherit(mountpoint, (kept, it), node));
+                descriptor.and_then(|it| BareMountpoint::inherit(mountpoint, kept, it, node));
             return Ok((bare, true));
         }
         let bare = BareMountpoint::find(mountpoint, node);

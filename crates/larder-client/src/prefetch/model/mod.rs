@@ -104,7 +104,8 @@ impl OpenModels {
         self: &Arc<Self>,
         runtime: &runtime::Handle,
         content: ContentId,
-        (path, status): (&Path, &FileStatus),
+        path: &Path,
+        status: &FileStatus,
     ) -> Option<Arc<OpenModel>> {
         let parser = *self.parser.get().filter(|_| status.length >= LENGTH_MIN)?;
         let mut files = self.files.lock();

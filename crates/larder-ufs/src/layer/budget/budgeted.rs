@@ -39,7 +39,8 @@ impl<S: UnderStorage> Budgeted<S> {
     /// slow. The losing request is dropped.
     async fn hedged<T, F>(
         &self,
-        (operation, key): (HedgedOperation, Access<'_>),
+        operation: HedgedOperation,
+        key: Access<'_>,
         call: impl Fn() -> F,
     ) -> Result<(T, BodyPermits)>
     where
@@ -52,7 +53,7 @@ impl<S: UnderStorage> Budgeted<S> {
         };
         let start = self.share.clock.elapsed();
         let waited = || self.share.clock.elapsed().saturating_sub(start);
-        let mut first = pin!(self.request((operation, key), permit, call()));
+        let mut first = pin!(self.request(operation, key, permit, call()));
         let hedge_delay = self.share.hedge_delay(operation).unwrap_or(Duration::MAX);
         let with_permits = |(result, permit)| (result, BodyPermits { permit, bytes });
         tokio::select! {
@@ -66,7 +67,7 @@ impl<S: UnderStorage> Budgeted<S> {
             Urgency::Bulk => None,
         };
         let Some(permit) = second else { return first.await.map(with_permits) };
-        let mut second = pin!(self.request((operation, key), permit, call()));
+        let mut second = pin!(self.request(operation, key, permit, call()));
         let result = tokio::select! {
             biased;
             result = &mut first => match result {
@@ -88,7 +89,8 @@ impl<S: UnderStorage> Budgeted<S> {
     /// Runs one admitted request and records its latency or failure.
     async fn request<T>(
         &self,
-        (operation, key): (HedgedOperation, Access<'_>),
+        operation: HedgedOperation,
+        key: Access<'_>,
         permit: Permit,
         call: impl Future<Output = Result<T>>,
     ) -> Result<(T, Permit)> {
@@ -171,14 +173,14 @@ impl<S: UnderStorage> Layer for Budgeted<S> {
 
     async fn stat(&self, key: &Key) -> Result<FileStatus> {
         let (status, _held) = self
-            .hedged((HedgedOperation::Stat, Access::Read(key.name())), || self.inner.stat(key))
+            .hedged(HedgedOperation::Stat, Access::Read(key.name()), || self.inner.stat(key))
             .await?;
         Ok(status)
     }
 
     async fn read(&self, key: &Key, span: RangeSpec, condition: &Condition) -> Result<ReadOutcome> {
         let call = || self.inner.read(key, span, condition);
-        match self.hedged((HedgedOperation::Read, Access::Read(key.name())), call).await? {
+        match self.hedged(HedgedOperation::Read, Access::Read(key.name()), call).await? {
             (ReadOutcome::Content(mut content), permits) => {
                 content.body = self.body(content.body, permits);
                 Ok(ReadOutcome::Content(content))

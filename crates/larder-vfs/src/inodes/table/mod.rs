@@ -129,7 +129,7 @@ impl InodeEntry {
     }
 
     fn write(&mut self, journal: &MountJournal, number: u64) {
-        self.slot = journal.put((RecordKind::Inode, number), self.lookups, |out| {
+        self.slot = journal.put(RecordKind::Inode, number, self.lookups, |out| {
             self.inode.encode(out);
             self.state.encode(out);
             matches!(*self.inode, Inode::Draft(_)).encode(out);
@@ -323,7 +323,7 @@ impl InodeTable {
         if hash == number {
             aliases.remove(&hash);
         } else {
-            let slot = self.journal.put((RecordKind::Alias, hash), number, |_| ());
+            let slot = self.journal.put(RecordKind::Alias, hash, number, |_| ());
             aliases.insert(hash, Alias { number, _slot: slot });
         }
     }

@@ -134,9 +134,10 @@ impl OpenUpload for WorkerUpload {
         let key = path.key.clone();
         this.run_change(&target, key, async move {
             let only_if = only_if.as_ref();
-            let guard = (PreconditionKind::CompleteAbsent, false);
-            let check =
-                writer.preconditions.local_precondition(&mount, &path, only_if, guard).await;
+            let check = writer
+                .preconditions
+                .local_precondition(&mount, &path, only_if, PreconditionKind::CompleteAbsent, false)
+                .await;
             let _permit = mount.storage.acquire_write_permit().await;
             let complete = Box::pin(async {
                 let status = upload.complete(length, store_precondition(only_if)).await?;
@@ -150,7 +151,7 @@ impl OpenUpload for WorkerUpload {
             let check =
                 || writer.preconditions.lock_and_check(&mount, &path, check.as_ref(), urgency);
             let _lock = CHECK_RETRIES.retry(&writer.clock, check).await?;
-            writer.checked_write((&mount, &path), (None, urgency), complete).await
+            writer.checked_write(&mount, &path, None, urgency, complete).await
         })
         .await
     }

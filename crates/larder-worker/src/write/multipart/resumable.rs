@@ -39,7 +39,7 @@ impl Writer {
             let _permit = mount.storage.acquire_write_permit().await;
             let only_if = only_if.as_ref();
             let complete = mount.storage.complete(&path.key, whole, store_precondition(only_if));
-            this.checked_write((&mount, &path), (only_if, Urgency::Bulk), Box::pin(complete)).await
+            this.checked_write(&mount, &path, only_if, Urgency::Bulk, Box::pin(complete)).await
         })
         .await
     }
