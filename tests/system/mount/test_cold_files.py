@@ -10,6 +10,7 @@ import time
 
 import pytest
 from support.harness import call, until
+from support.idle import until_idle
 from support.table_site import Site
 
 FILES = {f"train/{at:03}": bytes([at]) * (100 << 10) for at in range(60)}
@@ -84,13 +85,14 @@ def test_a_file_that_was_replaced_since_its_lookup_is_read_without_an_extra_requ
     old = {name: os.urandom(4 << 20) for name in ("large/replaced", "large/kept")}
     for key, content in old.items():
         site.put(key, content)
-    lake = site.node(settings='[[rules]]\npath = "/lake"\nprefetch = false\n').fuse / "lake"
+    node = site.node(settings='[[rules]]\npath = "/lake"\nprefetch = false\n')
+    lake = node.fuse / "lake"
     assert [it.stat().st_size for it in os.scandir(lake / "large")] == [4 << 20] * 2
     site.put("large/replaced", new := os.urandom(5 << 20))
     # Metadata is trusted for a second.
     time.sleep(1.1)
     assert (lake / "large/replaced").read_bytes() == new
-    site.proxy.reset()
+    until_idle(node), site.proxy.reset()
     assert (lake / "large/kept").read_bytes() == old["large/kept"]
     assert site.proxy.requests() == 1, site.proxy.stats()
 
