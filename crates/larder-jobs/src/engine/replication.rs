@@ -118,13 +118,18 @@ impl Scheduler {
         join_all(peers.iter().map(|peer| replicator.sync_keys(map, peer, keys))).await;
     }
 
-    /// Has every member save a job's state and, if the job is over, become idle.
+    /// Has every member save a job's state and, if the job is over, become idle. Then fetches what
+    /// they have counted meanwhile, because their next push could come too late for a report.
     pub(crate) async fn confirm(&self, id: &str) -> Confirmation {
         let receipt = json!(Receipt::Idle { id: id.to_owned() }).to_string();
-        match self.replicator.get() {
-            Some(replicator) => replicator.confirm(MAP, &[id.to_owned()], Some(&receipt)).await,
-            None => Confirmation { local: self.commit(Some(&receipt)).await, peers: Vec::new() },
-        }
+        let Some(replicator) = self.replicator.get() else {
+            return Confirmation { local: self.commit(Some(&receipt)).await, peers: Vec::new() };
+        };
+        let ids = [id.to_owned()];
+        let confirmation = replicator.confirm(MAP, &ids, Some(&receipt)).await;
+        let idle = confirmation.peers.iter().filter(|(_, receipt)| receipt.is_ok());
+        join_all(Vec::from_iter(idle.map(|(peer, _)| replicator.sync_keys(MAP, peer, &ids)))).await;
+        confirmation
     }
 
     /// Sends an update to a peer, and returns the receipt.
