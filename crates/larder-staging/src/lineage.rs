@@ -157,7 +157,7 @@ impl Lineage {
 
     fn record(self, uri: &str, attributes: &mut Attributes) {
         let Self { file, content, prefix, branch, serial, inode } = self;
-        // They share a field, which a node of 0.4.0 increments as a whole.
+        // They share a field, so that the records of 0.4.0 are read as having no branch.
         let position = u64::from(branch) << u32::BITS | u64::from(serial);
         let fields = [file, content, prefix, position, inode, checksum(uri, attributes)];
         attributes.set_user_value(FIELD, fields.map(|it| format!("{it:x}")).join("."));

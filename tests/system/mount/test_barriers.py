@@ -260,6 +260,12 @@ def test_a_stored_queue_that_was_synced_is_resumed_in_another_boot(unmounted):
     assert (lake.stored(), settled(lake.larder)) == ({HELD: b"held", "_SUCCESS": b""}, {"lost": b"mine"})
 
 
+def test_a_stored_note_of_a_queued_file_fails_one_marker(unmounted):
+    shutil.unpack_archive(ROOT / "tests/system/formats/staging-6.tar.gz", unmounted.larder.state)
+    unmounted.larder.start()
+    assert [error_of(unmounted.write, "_SUCCESS", "ok") for _ in range(2)] == ["EIO", None]
+
+
 def test_a_queued_change_spares_a_multipart_object_that_began_before_it(unmounted):
     unmounted.put("removed", "old")
     lake, s3 = unmounted.start(), unmounted.server.s3

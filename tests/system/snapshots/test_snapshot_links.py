@@ -5,6 +5,7 @@ import os
 import shutil
 
 import pytest
+from support.harness import ROOT
 from support.job_places import plant, tree
 from support.snapshots import refusal
 
@@ -47,6 +48,14 @@ def test_links_return_to_a_directory(local, top):
         local.cli("snapshot", "restore", "lake@v", "--yes")
         assert tree(top) == LINKED and described(top, LINKS) == before
     assert local.cli("snapshot", "restore", "lake@v", "--delete").stdout == ""
+
+
+def test_a_stored_snapshot_restores_its_link_and_its_private_parent(make_larder, tmp_path):
+    shutil.unpack_archive(ROOT / "tests/system/formats/snapshots-2.tar.gz", tmp_path)
+    (larder := make_larder({"lake": f"file://{tmp_path}/files"}, writable=["lake"])).start()
+    larder.cli("snapshot", "restore", "lake@v", "--yes")
+    assert tree(tmp_path / "files/home") == {"run/model": "weights\n", "run/latest": "->model"}
+    assert (tmp_path / "files/home").stat().st_mode == 0o40700
 
 
 def test_a_link_does_not_bring_back_a_target_that_was_not_named(local, top):
