@@ -363,8 +363,13 @@ async fn renamer(world: Arc<World>, node: usize, service: Arc<LockService>, cloc
 
 async fn hold(world: Arc<World>, node: usize, session: Arc<Session>, name: u64, lock: Lock) {
     let is_long = world.clock.elapsed() < FAULTS_END * 3 / 4 && world.random.below(30) == 0;
-    let end = world.clock.elapsed() + world.up_to(if is_long { 50_000 } else { 600 });
+    let mut end = world.clock.elapsed() + world.up_to(if is_long { 50_000 } else { 600 });
     loop {
+        // A lock that is held when its node loses the store is held until after the cut.
+        let cut_until = world.state.lock().cuts[node][NODES];
+        if world.clock.elapsed() < cut_until {
+            end = end.max(cut_until + LEASE);
+        }
         if let Ok(fence) = session.fence().await {
             let mut state = world.state.lock();
             state.holders.retain(|it| it.lock != lock);
