@@ -7,8 +7,8 @@
 use std::os::fd::{AsFd, AsRawFd};
 
 use rustix::{
-    fs::{fgetxattr, getxattr},
-    io::Errno,
+    fs::{fgetxattr, fstat, getxattr},
+    io::{Errno, Result},
 };
 
 /// The extended attribute that holds the ACL.
@@ -43,6 +43,16 @@ pub(super) fn granted_permissions(file: impl AsFd, permissions: u16) -> u16 {
         Err(Errno::RANGE) => permissions & 0o700,
         Err(_) => permissions,
     }
+}
+
+/// Returns the mode that gives `file` the `requested` one as the mount shows it. The group and the
+/// others keep their real bits unless the request changes what they are granted, because the group
+/// bits also limit the users whom the ACL names.
+pub(super) fn real_mode(file: impl AsFd, requested: u16) -> Result<u16> {
+    let real = (fstat(&file)?.st_mode & 0o777) as u16;
+    let changed = requested ^ granted_permissions(file, real);
+    let unchanged: u16 = [0o070, 0o007].into_iter().filter(|who| changed & who == 0).sum();
+    Ok(requested | real & unchanged)
 }
 
 fn narrow(permissions: u16, entries: &[u8]) -> u16 {

@@ -23,7 +23,7 @@ use rustix::{
 };
 
 use super::{
-    acl::{ACL_XATTR, granted_permissions},
+    acl::{ACL_XATTR, real_mode},
     fingerprint::Fingerprint,
 };
 
@@ -68,9 +68,8 @@ impl ReplacedFile {
         requested: Option<u16>,
         is_exact: bool,
     ) -> Result<()> {
-        let real = self.stat.st_mode & 0o777;
-        let shown = granted_permissions(&self.file, real as u16);
-        let inherited = permissions(real, requested.filter(|it| *it != shown));
+        let requested = requested.map(|it| real_mode(&self.file, it)).transpose()?;
+        let inherited = permissions(self.stat.st_mode & 0o777, requested);
         let mut permissions = requested.filter(|_| is_exact).map_or(inherited, u32::from);
         let owner = Uid::from_raw(self.stat.st_uid);
         let group = Gid::from_raw(self.stat.st_gid);

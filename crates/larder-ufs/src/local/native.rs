@@ -105,9 +105,10 @@ pub(super) fn apply(file: impl AsFd, attributes: &Attributes) -> Result<()> {
         }
     }
     let acls = attributes.fields(Attribute::Acl).filter(|(name, _)| name.starts_with(field::ACL));
-    if acls.filter(is_allowed).map(set).filter(Result::is_err).count() > 0 {
-        mode &= !0o077;
-    }
+    mode = match acls.filter(is_allowed).map(set).filter(Result::is_err).count() {
+        0 => super::acl::real_mode(&file, mode as u16)?.into(),
+        _ => mode & !0o077,
+    };
     let owner = Uid::from_raw(owner);
     let group = Gid::from_raw(group);
     if (stat.st_uid, stat.st_gid) != (owner.as_raw(), group.as_raw())

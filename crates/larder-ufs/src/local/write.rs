@@ -37,7 +37,7 @@ use tokio::sync::mpsc;
 use crate::{NewFile, WritePrecondition};
 
 use super::{
-    acl::granted_permissions,
+    acl::real_mode,
     destination::{WriteDestination, split},
     directories::{ATTEMPTS_MAX, DIRECTORY, create_explicit, create_new, prune},
     inherit::ReplacedFile,
@@ -231,8 +231,9 @@ pub(super) fn copy(
     let stat = fstat(&source.file).map_err(failed_on)?;
     if from == to {
         let Some(posix) = posix else { return Ok(source.status()) };
-        let shown = granted_permissions(&source.file, (stat.st_mode & 0o777) as u16);
-        let permissions = posix.permissions.filter(|requested| *requested != shown);
+        let requested = posix.permissions.map(|it| real_mode(&source.file, it)).transpose();
+        let permissions =
+            requested.map_err(failed_on)?.filter(|it| u32::from(*it) != stat.st_mode & 0o777);
         let stat = check_fence()
             .and_then(|()| set_time(&source.file, posix.modified))
             .and_then(|()| xattr::replace(&source.file, attributes))
