@@ -420,7 +420,8 @@ async fn program(world: Arc<World>, node: usize, client: Client, actions: &[&str
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("LARDER_TEST_SEEDS").map_or(12, |it| it.parse().unwrap())
+    let first = std::env::var("LARDER_TEST_FIRST_SEED").map_or(0, |it| it.parse::<u64>().unwrap());
+    first..first + std::env::var("LARDER_TEST_SEEDS").map_or(12, |it| it.parse::<u64>().unwrap())
 }
 
 #[test]
@@ -445,7 +446,7 @@ fn two_nodes_never_rename_one_name_at_once() {
         }
         grants += cluster.world.state.lock().grants;
     }
-    assert!(grants > 40 * seeds().end, "the histories are too tame: {grants}");
+    assert!(grants > 40 * seeds().count() as u64, "the histories are too tame: {grants}");
 }
 
 #[test]

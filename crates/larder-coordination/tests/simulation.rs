@@ -468,9 +468,10 @@ fn run(seed: u64) -> [u64; 2] {
 
 #[test]
 fn a_lock_never_has_two_holders() {
-    let seeds = std::env::var("LARDER_TEST_SEEDS").map_or(12, |it| it.parse().unwrap());
+    let seeds: u64 = std::env::var("LARDER_TEST_SEEDS").map_or(12, |it| it.parse().unwrap());
+    let first: u64 = std::env::var("LARDER_TEST_FIRST_SEED").map_or(0, |it| it.parse().unwrap());
     let [grants, lapses] =
-        (0..seeds).map(run).fold([0, 0], |all, it| [all[0] + it[0], all[1] + it[1]]);
+        (first..first + seeds).map(run).fold([0, 0], |all, it| [all[0] + it[0], all[1] + it[1]]);
     assert!(grants > 100 * seeds && lapses > 0, "the histories are too tame: {grants}, {lapses}");
 }
 

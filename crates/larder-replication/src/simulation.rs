@@ -385,7 +385,8 @@ fn simulate(seed: u64) -> usize {
 #[test]
 fn nodes_converge_and_keep_confirmed_edits_and_removals() {
     let seeds = if std::env::var_os("LARDER_TEST_FULL").is_some() { 300 } else { 40 };
-    let confirmations: usize = (0..seeds).map(simulate).sum();
+    let first: u64 = std::env::var("LARDER_TEST_FIRST_SEED").map_or(0, |it| it.parse().unwrap());
+    let confirmations: usize = (first..first + seeds).map(simulate).sum();
     assert!(confirmations > 10 * seeds as usize, "only {confirmations} confirmations");
 }
 

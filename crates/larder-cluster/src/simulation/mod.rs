@@ -322,9 +322,10 @@ fn from_environment(name: &str) -> Option<u64> {
 }
 
 fn for_each_seed(run: fn(u64)) {
+    let first = from_environment("LARDER_TEST_FIRST_SEED").unwrap_or(0);
     let seeds = match from_environment("LARDER_TEST_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..from_environment("LARDER_TEST_SEEDS").unwrap_or(SEEDS),
+        None => first..first + from_environment("LARDER_TEST_SEEDS").unwrap_or(SEEDS),
     };
     for seed in seeds {
         let failed = std::panic::catch_unwind(|| run(seed)).is_err();

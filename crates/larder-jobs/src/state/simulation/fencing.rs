@@ -340,21 +340,22 @@ fn end_later_jobs(node: &Node, count: u64) {
     }
 }
 
-fn first_failure(seeds: u64, sabotage: Option<Sabotage>) -> Option<String> {
+fn first_failure(mut seeds: std::ops::Range<u64>, sabotage: Option<Sabotage>) -> Option<String> {
     let failure = |seed| Some(format!("seed {seed}: {}", World::new(seed, sabotage).run().err()?));
-    (0..seeds).find_map(failure)
+    seeds.find_map(failure)
 }
 
 #[test]
 fn no_request_reaches_the_store_after_the_end() {
     let seeds = std::env::var("LARDER_TEST_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
-    assert_eq!(first_failure(seeds, None), None);
+    let first: u64 = std::env::var("LARDER_TEST_FIRST_SEED").map_or(0, |it| it.parse().unwrap());
+    assert_eq!(first_failure(first..first + seeds, None), None);
 }
 
 #[test]
 fn a_missing_safeguard_is_noticed() {
     for sabotage in [Sabotage::LeaseCheck, Sabotage::Tombstones, Sabotage::LeaseStart] {
-        let failure = first_failure(SEEDS, Some(sabotage)).unwrap_or_default();
+        let failure = first_failure(0..SEEDS, Some(sabotage)).unwrap_or_default();
         println!("{sabotage:?}: {failure}");
         assert!(failure.ends_with("after the end"), "{sabotage:?}: {failure}");
     }

@@ -86,8 +86,9 @@ fn run(seed: u64, fault_steps: u32) -> Vec<u32> {
 
 #[test]
 fn job_finishes_on_all_nodes_only_after_every_key_is_done() {
-    for seed in 0..25 {
-        run(seed, 40 * seed as u32);
+    let first: u64 = std::env::var("LARDER_TEST_FIRST_SEED").map_or(0, |it| it.parse().unwrap());
+    for number in 0..25 {
+        run(first + number, 40 * number as u32);
     }
 }
 
