@@ -127,8 +127,8 @@ impl Drafts {
     /// renamed over when a previous process ended.
     pub(crate) fn discard_superseded(&self, draft: &Draft) {
         match self.get(&draft.path()) {
-            Some(known) if known.is_queued_after(draft) => draft.detach(),
-            Some(known) if draft.is_queued_after(&known) => {
+            Some(known) if known.supersedes(draft) => draft.detach(),
+            Some(known) if draft.supersedes(&known) => {
                 self.remove(&known);
                 known.detach();
             }

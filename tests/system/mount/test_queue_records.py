@@ -56,12 +56,31 @@ def test_a_rename_that_the_disk_cannot_record_fails_and_spares_both_files(unmoun
     assert lake.texts() == {old.name: "old", new.name: ""}
 
 
+def test_the_record_of_a_renamed_file_names_the_one_that_it_replaces(unmounted):
+    lake = unmounted.start()
+    new, old = queue_two_states(lake)
+
+    def place():
+        records = [json.loads(it.read_text()) for it in lake.larder.state.glob("staging/*.json")]
+        return max((it["queued"] for it in records if it["path"]["key"] == old.name), key=lambda it: it["sequence"])
+
+    replaced = place()
+    new.rename(old)
+    assert place()["supersedes"] == replaced["sequence"]
+    lake.proxy.faults()
+
+
 @pytest.mark.parametrize("numbers", [("a", "b"), ("b", "a")])
-def test_a_crash_between_the_two_records_of_a_rename_completes_it(unmounted, numbers):
+@pytest.mark.parametrize("is_rename", [True, False])
+def test_of_two_records_with_one_path_only_a_renamed_one_discards_the_other(unmounted, numbers, is_rename):
     lake = unmounted.start()
     new, old = queue_two_states(lake)
     lake.larder.kill()
     records = {json.loads(it.read_text())["path"]["key"]: it for it in lake.larder.state.glob("staging/*.json")}
+    if is_rename:
+        renamed = json.loads(records[new.name].read_text())
+        renamed["queued"]["supersedes"] = json.loads(records[old.name].read_text())["queued"]["sequence"]
+        records[new.name].write_text(json.dumps(renamed))
     for file, number in zip([old, new], numbers, strict=True):
         record = records[file.name]
         record.write_text(record.read_text().replace(new.name, old.name))
@@ -70,8 +89,11 @@ def test_a_crash_between_the_two_records_of_a_rename_completes_it(unmounted, num
         record.rename(record.with_name(f"{number}.json"))
     lake.proxy.faults()
     lake.larder.start()
-    sync(lake.root)
-    assert (lake.texts(), settled(lake.larder)) == ({old.name: ""}, {})
+    aside = [it.decode() for it in settled(lake.larder).values()]
+    if is_rename:
+        assert (lake.texts(), aside) == ({old.name: ""}, [])
+    else:
+        assert sorted([*lake.texts().values(), *aside]) == ["", "old"]
 
 
 def test_the_close_of_a_log_that_has_lost_a_conflict_in_the_queue_fails_as_stale(unmounted):

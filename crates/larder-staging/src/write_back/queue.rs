@@ -46,6 +46,9 @@ pub(crate) struct QueuePlace {
     /// When it took this place.
     #[serde(default)]
     pub(crate) time: Option<UnixMillis>,
+    /// The sequence number of the queued draft that this one was renamed over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) supersedes: Option<u64>,
 }
 
 /// What a queue holds.
@@ -155,7 +158,8 @@ impl UploadQueue {
     /// Returns a position at the tail of the queue.
     pub(crate) fn last_place(&self, is_ordered: bool) -> QueuePlace {
         let sequence = self.state.lock().next();
-        QueuePlace { sequence, is_ordered, is_removal: false, time: Some(self.clock.now()) }
+        let time = Some(self.clock.now());
+        QueuePlace { sequence, is_ordered, is_removal: false, time, supersedes: None }
     }
 
     pub(crate) fn insert(self: &Arc<Self>, place: QueuePlace, bytes: u64) -> Ticket {

@@ -152,7 +152,14 @@ impl Draft {
     /// Moves a [local](Self::is_local) draft to `path`, and to the tail of its queue.
     ///
     /// Fails without any effect if the staging disk can't record that.
-    pub fn rename_locally(&self, renamer: &Grant, path: Path, name: NewName) -> Result<()> {
+    pub fn rename_locally(
+        &self,
+        renamer: &Grant,
+        path: Path,
+        name: NewName,
+        replaced: Option<&Self>,
+    ) -> Result<()> {
+        let supersedes = replaced.and_then(|it| it.lock().queue_place()).map(|it| it.sequence);
         let mut state = self.lock();
         let old_target = state.target.clone();
         let old_path = replace(&mut state.path, path);
@@ -161,7 +168,10 @@ impl Draft {
         if state.is_queued() {
             state.target.apply(TargetEvent::Named);
         }
-        let last_place = |it: &QueuedClose| it.ticket.queue.last_place(state.is_ordered());
+        let last_place = |it: &QueuedClose| QueuePlace {
+            supersedes,
+            ..it.ticket.queue.last_place(state.is_ordered())
+        };
         let places = Vec::from_iter(state.queued.iter().map(last_place));
         if let (DataSource::Staged(staged), Some(completeness)) = (&state.source, state.recorded)
             && let Err(error) = staged.put_record(&DraftRecord {
@@ -179,11 +189,10 @@ impl Draft {
         Ok(())
     }
 
-    /// Returns whether both drafts are queued, and this one was queued later. If they have one
-    /// path, a crash has interrupted the rename of this draft over the `other`.
-    pub(crate) fn is_queued_after(&self, other: &Self) -> bool {
-        let [own, other] = [self, other].map(|it| it.lock().queue_place().map(|it| it.sequence));
-        other.is_some() && own > other
+    /// Returns whether this draft was renamed over the `other`, which only a crash has left.
+    pub(crate) fn supersedes(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|it| it.lock().queue_place());
+        own.zip(other).is_some_and(|(own, other)| own.supersedes == Some(other.sequence))
     }
 
     /// Returns whether a queued draft that is meant to overwrite any file is newer than `found`.

@@ -35,8 +35,9 @@ impl Renames {
                 draft.set_content_type(Some(content_type));
             }
         }
-        if let Some(replaced) = to.drafts.get(&to.file) {
-            draft.inherit_delay(&replaced);
+        let replaced = to.drafts.get(&to.file);
+        if let Some(replaced) = &replaced {
+            draft.inherit_delay(replaced);
         }
         self.context.requests.record_moved(current_request(), None);
         // The replaced draft keeps its record until this one's names it, or a crash would lose it.
@@ -46,7 +47,7 @@ impl Renames {
                 None if only_if.is_some() => NewName::Unused,
                 version => NewName::Replacing(version),
             };
-            draft.rename_locally(&current_grant(), to.file.clone(), name)?;
+            draft.rename_locally(&current_grant(), to.file.clone(), name, replaced.as_deref())?;
             to.drafts.on_renamed(draft, &from.file);
             Ok(())
         };
