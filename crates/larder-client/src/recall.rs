@@ -88,8 +88,22 @@ impl MountTable {
         if is_remote(caller) { self.recall_except(None, scope).await } else { Ok(()) }
     }
 
-    /// Keeps a change of `path` from overtaking those that are queued.
+    /// Keeps a write of `path` from overtaking the changes that are queued.
     pub(crate) async fn recall_for_change(&self, caller: &Caller, path: &Path) -> Result<()> {
+        self.recall_for_unlink(caller, path).await?;
+        let key = path.key.name();
+        if is_remote(caller) && has_marker_name(key) {
+            let directory = Path::new(path.mount.clone(), Key::new(directory_part(key))?);
+            // Clients would repeat the request after `Unavailable`, and a loss fails only one.
+            self.recall_complete(None, &directory).await.map_err(|error| {
+                if error.is_marked_permanent() { Error::invalid(LOST) } else { error }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::recall_for_change`], for a removal. That of a marker claims nothing.
+    pub(crate) async fn recall_for_unlink(&self, caller: &Caller, path: &Path) -> Result<()> {
         if !is_remote(caller) {
             // A mount takes a directory whose marker is queued to have no stored entries.
             for queue in self.queues.local() {
@@ -98,16 +112,7 @@ impl MountTable {
             return Ok(());
         }
         self.recall_except(None, UploadScope::Mount(&path.mount)).await?;
-        self.recall_except(None, UploadScope::Parents(path)).await?;
-        let key = path.key.name();
-        if has_marker_name(key) {
-            let directory = Path::new(path.mount.clone(), Key::new(directory_part(key))?);
-            // Clients would repeat the request after `Unavailable`, and a loss fails only one.
-            self.recall_complete(None, &directory).await.map_err(|error| {
-                if error.is_marked_permanent() { Error::invalid(LOST) } else { error }
-            })?;
-        }
-        Ok(())
+        self.recall_except(None, UploadScope::Parents(path)).await
     }
 
     /// Waits for the changes in `scope` on all nodes, except those in the queues `own`.

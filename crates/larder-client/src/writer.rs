@@ -90,7 +90,7 @@ impl Writer {
     /// [`crate::Filesystem::write`].
     pub async fn remove(&self, grant: &Grant, path: Path, removal: Removal) -> Result<()> {
         let mut access = self.authorizer.admit(grant, Action::Remove, &path)?;
-        self.mounts.recall_for_change(grant, &path).await?;
+        self.mounts.recall_for_unlink(grant, &path).await?;
         access.run(self.worker.remove(path, removal)).await
     }
 
@@ -196,21 +196,21 @@ impl Writer {
         if let Effect::Copy { from, .. } | Effect::PartCopy { from, .. } = effect {
             self.mounts.recall(grant, UploadScope::Name(from)).await?;
         }
-        let changed = match effect {
-            Effect::Read(key) => {
-                return self.mounts.recall(grant, UploadScope::Name(&path(key))).await;
-            }
+        match effect {
+            Effect::Read(key) => self.mounts.recall(grant, UploadScope::Name(&path(key))).await?,
             Effect::None | Effect::Part { .. } | Effect::PartCopy { .. } | Effect::Abort { .. } => {
-                &[]
             }
             Effect::Attributes(key)
             | Effect::Write(key)
             | Effect::Copy { key, .. }
-            | Effect::Complete { key, .. } => std::slice::from_ref(key),
-            Effect::Change(keys) => keys.as_slice(),
-        };
-        for key in changed {
-            self.mounts.recall_for_change(grant, &path(key)).await?;
+            | Effect::Complete { key, .. } => {
+                self.mounts.recall_for_change(grant, &path(key)).await?;
+            }
+            Effect::Change(keys) => {
+                for key in keys {
+                    self.mounts.recall_for_unlink(grant, &path(key)).await?;
+                }
+            }
         }
         Ok(())
     }

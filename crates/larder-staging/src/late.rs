@@ -279,15 +279,23 @@ impl Draft {
         if !is_kept && !staged.has_dropped_parts() {
             return Error::unavailable(message + "; free space on the state disk to keep it aside");
         }
-        // None of the unsaved changes reaches the store, so every later save must fail too.
-        let saved = state.bytes.saved;
-        state.mark_abandoned(saved);
+        state.abandon_unsaved();
         let remedy = if is_kept { "; `larder status` shows where it is kept" } else { "" };
         Error::stale(message + remedy).permanent()
+    }
+
+    /// Gives up the unsaved changes, without keeping them aside.
+    pub fn abandon_unsaved(&self) {
+        self.lock().abandon_unsaved();
     }
 }
 
 impl DraftState {
+    /// None of the unsaved changes reaches the store, so every later save must fail too.
+    fn abandon_unsaved(&mut self) {
+        self.mark_abandoned(self.bytes.saved);
+    }
+
     /// Returns whether the next upload is late, or comes from the upload queue.
     fn is_delayed(&self) -> bool {
         self.target.is_late() || self.is_queued()

@@ -107,4 +107,4 @@ pub use streaming::RestoredTime;
 pub use summary::{DraftStage, DraftSummary};
 pub use upload::Uploaded;
 pub use upload_target::{Creation, NewName};
-pub use write_back::{NameChange, UploadTurn, is_marker, is_table_commit};
+pub use write_back::{NameChange, UploadTurn, is_marker, is_marker_by_name, is_table_commit};

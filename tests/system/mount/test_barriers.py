@@ -137,6 +137,9 @@ def test_a_marker_fails_once_for_a_queued_file_that_a_reboot_has_set_aside(lake,
     (lake.root / "other").mkdir()
     lake.write("other/_SUCCESS", "")
     lake.write("next", "ok")
+    # Neither of these says that the directory is complete.
+    lake.write("held/empty", "")
+    lake.larder.s3.delete_object(Bucket="lake", Key="held/_SUCCESS")
 
     def mark():
         if route == "close":

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use larder_async_trait::async_trait;
 use larder_client::{
     Filesystem,
@@ -103,7 +103,10 @@ impl QueueExchange {
     async fn pass(self: &Arc<Self>, barrier: PeerBarrier) -> Result<()> {
         self.catch_up_if_new().await;
         let holders = self.announced.read().select(&barrier.uri, Reach::Tree, Counted::All);
-        try_join_all(holders.into_keys().map(|it| self.pass_on(it, &barrier))).await.map(drop)
+        // A holder reports a loss only once, so no other failure may take the place of that one.
+        let passed = join_all(holders.into_keys().map(|it| self.pass_on(it, &barrier))).await;
+        let errors = passed.into_iter().filter_map(Result::err);
+        errors.max_by_key(Error::is_marked_permanent).map_or(Ok(()), Err)
     }
 
     async fn pass_on(&self, holder: u64, barrier: &PeerBarrier) -> Result<()> {

@@ -44,7 +44,7 @@ pub(crate) use losses::{LOSS, Losses};
 pub(crate) use name_record::left_names;
 pub use name_table::NameChange;
 pub(crate) use name_table::QueuedNames;
-pub use order::{is_marker, is_table_commit};
+pub use order::{is_marker, is_marker_by_name, is_table_commit};
 pub use queue::UploadTurn;
 pub(crate) use queue::{QueuePlace, QueuedClose};
 pub(crate) use queues::UploadQueues;

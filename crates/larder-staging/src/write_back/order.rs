@@ -31,7 +31,12 @@ pub fn is_table_commit(key: &str) -> bool {
 
 /// Returns whether a file with this key and length may say that other files are complete.
 pub fn is_marker(key: &str, length: u64) -> bool {
-    length == 0 || has_marker_name(key) || is_table_commit(key)
+    length == 0 || is_marker_by_name(key)
+}
+
+/// Returns whether a file with this key says so, whatever its length.
+pub fn is_marker_by_name(key: &str) -> bool {
+    has_marker_name(key) || is_table_commit(key)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_client::{QueuePermit, QueuedUploads, UploadScope, directory_part};
 use larder_core::{Error, Fence, Key, Path, Result};
-use larder_staging::{Draft, is_marker, is_table_commit};
+use larder_staging::{Draft, is_marker, is_marker_by_name, is_table_commit};
 use tokio::sync::MutexGuard;
 
 use super::tree::Names;
@@ -74,7 +74,12 @@ impl Names {
         if !is_marker(key, length) {
             return Ok(());
         }
-        self.recall_complete(&Path::new(file.mount.clone(), Key::new(directory_part(key))?)).await
+        let directory = Path::new(file.mount.clone(), Key::new(directory_part(key))?);
+        // A loss fails only one call, and that must not be the creation of a lock file.
+        match is_marker_by_name(key) {
+            true => self.recall_complete(&directory).await,
+            false => self.recall_below(&directory).await,
+        }
     }
 
     /// Waits for the queued removal or creation of a name that is about to be used.

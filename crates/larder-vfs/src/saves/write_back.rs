@@ -41,6 +41,8 @@ impl SavePipeline {
         if recalled.as_ref().is_err_and(Error::is_marked_permanent) {
             draft.give_up_followers().await?;
             draft.give_way("it is a marker, and a change in its directory has been lost");
+            // Even if the disk is too full to keep it.
+            draft.abandon_unsaved();
             self.versions.forget_if_abandoned(draft);
         }
         recalled
