@@ -128,6 +128,8 @@ def test_a_mounted_directory_admits_nobody_whom_an_acl_keeps_out(top, larder_on,
     steps += [(1002, f"cat {it}") for it in ["shared", "barred-user", "barred-group", "directory/f"]]
     assert trace(steps, node.fuse / "lake") == trace(steps, top / "local")
     assert {name: os.getxattr(top / "store" / name, "system.posix_acl_access") for name in acls} == packed
+    (node.fuse / "lake/barred-user").chmod(0o700)
+    assert (top / "store/barred-user").stat().st_mode == 0o100700, "what the mount hid does not stay open"
 
 
 @pytest.mark.parametrize("writable", [[], ["lake"]])

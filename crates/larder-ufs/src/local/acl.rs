@@ -25,6 +25,11 @@ const NAMED_GROUP: u8 = 0x08;
 
 /// Returns those of the real `permissions` of `file` that its ACL gives to all whom they concern.
 pub(super) fn granted_permissions(file: impl AsFd, permissions: u16) -> u16 {
+    narrowed_by(file, permissions, &[NAMED_USER, OWNING_GROUP, NAMED_GROUP])
+}
+
+/// Like [`granted_permissions`], for only the entries with one of `tags`.
+fn narrowed_by(file: impl AsFd, permissions: u16, tags: &[u8]) -> u16 {
     // Without a mask, the kernel ignores the ACL.
     if permissions & 0o070 == 0 {
         return permissions;
@@ -39,26 +44,33 @@ pub(super) fn granted_permissions(file: impl AsFd, permissions: u16) -> u16 {
         read => read,
     };
     match read {
-        Ok(length) => narrow(permissions, acl.get(HEADER_LENGTH..length).unwrap_or_default()),
+        Ok(length) => narrow(permissions, acl.get(HEADER_LENGTH..length).unwrap_or_default(), tags),
         Err(Errno::RANGE) => permissions & 0o700,
         Err(_) => permissions,
     }
 }
 
-/// Returns the mode that gives `file` the `requested` one as the mount shows it. The group and the
-/// others keep their real bits unless the request changes what they are granted, because the group
-/// bits also limit the users whom the ACL names.
+/// Returns the mode that gives `file` the `requested` one as the mount shows it.
+///
+/// The mode that it shows already changes nothing. Any other is applied as it is, but for the mask,
+/// which also limits the users whom the ACL names: that stays if the group has what is requested.
 pub(super) fn real_mode(file: impl AsFd, requested: u16) -> Result<u16> {
     let real = (fstat(&file)?.st_mode & 0o777) as u16;
-    let changed = requested ^ granted_permissions(file, real);
-    let unchanged: u16 = [0o070, 0o007].into_iter().filter(|who| changed & who == 0).sum();
-    Ok(requested | real & unchanged)
+    let kept = if requested & 0o777 == granted_permissions(&file, real) {
+        0o077
+    } else if requested & 0o070 == narrowed_by(&file, real, &[OWNING_GROUP]) & 0o070 {
+        0o070
+    } else {
+        0
+    };
+    Ok(requested | real & kept)
 }
 
-fn narrow(permissions: u16, entries: &[u8]) -> u16 {
+fn narrow(permissions: u16, entries: &[u8], tags: &[u8]) -> u16 {
     let mask = permissions >> 3 & 0o7;
     let (entries, _) = entries.as_chunks::<ENTRY_LENGTH>();
-    entries.iter().fold(permissions, |narrowed, &[tag, _, granted, ..]| {
+    let entries = entries.iter().filter(|[tag, ..]| tags.contains(tag));
+    entries.fold(permissions, |narrowed, &[tag, _, granted, ..]| {
         let denied = !(u16::from(granted) & mask) & 0o7;
         match tag {
             // That user may be in the file's group, or not.
