@@ -59,6 +59,14 @@ def test_an_s3_server_that_ignores_encryption_gets_no_such_write(minio, larder_o
     assert lake.keys() == ["new"] * (not is_ignored) + ["source"]
 
 
+@pytest.mark.parametrize(("is_ignored", "outcome"), [(True, "NotImplemented"), (False, "ok")])
+def test_credentials_that_allow_no_scratch_object_get_the_same_check(minio, larder_on, is_ignored, outcome):
+    lake, server = Lake(minio, larder_on), another_server(is_ignored)
+    with Relay(minio) as relay:
+        relay.intercept = lambda it: error(403, "AccessDenied") if ".snapshots-of-larder" in it.path else server(it)
+        assert outcomes(lake.start(endpoint=relay.url), ServerSideEncryption="AES256") == {outcome}
+
+
 @pytest.mark.parametrize("is_ignored", [True, False])
 def test_the_encryption_in_write_headers_is_checked_on_every_route(minio, larder_on, tmp_path, is_ignored):
     lake = Lake(minio, larder_on)

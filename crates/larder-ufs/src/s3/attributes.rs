@@ -19,6 +19,7 @@ use larder_core::{
     Attribute, Attributes, Error, ErrorKind, FileStatus, FixedCache, Key, Result, UnixMillis,
     Version,
     attribute::{Encryption, Lookups, StoreDefaults, field},
+    path::SNAPSHOTS,
 };
 use larder_xml::Element;
 use parking_lot::Mutex;
@@ -350,7 +351,8 @@ impl S3Store {
     /// Learns the bucket's default encryption without the permission to read it: the response that
     /// begins an upload names it.
     async fn probe_encryption(&self) -> Result<BucketSetting> {
-        let reply = self.probe_upload(HeaderMap::new(), |_| true).await?;
+        let name = format!("{}{SNAPSHOTS}probe-encryption", self.client.endpoint.prefix());
+        let reply = self.probe_upload(&name, HeaderMap::new(), |_| true).await?;
         let algorithm = reply.headers().get(field::S3_ENCRYPTION).and_then(|it| it.to_str().ok());
         let rule = algorithm.map(|it| format!("<Rule><SSEAlgorithm>{it}</SSEAlgorithm></Rule>"));
         let rule = rule.and_then(|it| xml::parse(it.as_bytes()).ok());

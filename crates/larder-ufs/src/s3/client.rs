@@ -143,8 +143,9 @@ impl ServerKind {
 /// Keeps data from a store that would ignore the request to encrypt it.
 #[async_trait]
 pub(super) trait EncryptionCheck: Send + Sync {
-    /// Fails with `Unsupported` if the store ignores the headers `asked`. May probe the store.
-    async fn check_encryption(&self, asked: &HeaderMap) -> Result<()>;
+    /// Fails with `Unsupported` if the store ignores the headers `asked` for the object `name`.
+    /// May probe the store.
+    async fn check_encryption(&self, name: &str, asked: &HeaderMap) -> Result<()>;
 }
 
 /// The S3 client for one bucket.
@@ -225,7 +226,7 @@ impl BucketClient {
             && !asked.is_empty()
             && let Some(store) = self.encryption_check.as_ref().and_then(Weak::upgrade)
         {
-            store.check_encryption(&asked).await?;
+            store.check_encryption(call.name.unwrap_or_default(), &asked).await?;
         }
         let operation = call.operation();
         let S3Call { method, name, query, headers, body, accepts_gzip, wait, signer, .. } = call;

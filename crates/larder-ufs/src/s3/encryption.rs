@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Response};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
 use larder_async_trait::async_trait;
-use larder_core::{Error, FixedCache, Result, attribute::field, path::SNAPSHOTS};
+use larder_core::{Error, FixedCache, Result, attribute::field};
 
 use super::{
     client::{EncryptionCheck, S3Call, ServerKind},
@@ -34,14 +34,14 @@ pub(super) struct EncryptionVerdicts(FixedCache<String, Verdict, ALGORITHMS_MAX>
 
 #[derive(Debug, Clone, Copy)]
 struct Verdict {
-    /// `false` also if the probe was refused: a store that refuses the header does not ignore it.
+    /// `false` also if the store rejects the header.
     is_ignored: bool,
     probed_at: Duration,
 }
 
 #[async_trait]
 impl EncryptionCheck for S3Store {
-    async fn check_encryption(&self, asked: &HeaderMap) -> Result<()> {
+    async fn check_encryption(&self, name: &str, asked: &HeaderMap) -> Result<()> {
         let named = |name| Some((name, asked.get(name)?.to_str().ok()?));
         let Some((header, algorithm)) = ALGORITHM_HEADERS.into_iter().find_map(named) else {
             return Ok(());
@@ -59,7 +59,7 @@ impl EncryptionCheck for S3Store {
         };
         let now = self.client.http.clock().elapsed();
         let probe = async {
-            let is_ignored = Box::pin(self.ignores(asked, is_applied)).await?;
+            let is_ignored = Box::pin(self.ignores(name, asked, is_applied)).await?;
             Ok::<_, Error>(Verdict { is_ignored, probed_at: now })
         };
         let verdicts = &self.encryption_verdicts.0;
@@ -80,6 +80,7 @@ impl S3Store {
     /// Probes under the writer's request permit, which may be the mount's last.
     async fn ignores(
         &self,
+        name: &str,
         asked: &HeaderMap,
         is_applied: impl Fn(&HeaderMap) -> bool,
     ) -> Result<bool> {
@@ -88,30 +89,34 @@ impl S3Store {
         match self.probe_put(&headers, &is_applied).await {
             Ok(is_confirmed) => Ok(!is_confirmed),
             Err(error) if error.is_transient() => Err(error),
-            // Where a scratch object could not be deleted, an upload can still be begun.
+            // Where a scratch object is not allowed, an upload of the writer's object is.
             Err(_) => {
-                let response = self.probe_upload(asked.clone(), &is_applied).await?;
+                let response = self.probe_upload(name, asked.clone(), &is_applied).await?;
+                if response.status() == StatusCode::FORBIDDEN {
+                    let cause = self.error(&response, name);
+                    return Err(cause.context("failed to check that the store encrypts"));
+                }
                 Ok(response.status().is_success() && !is_applied(response.headers()))
             }
         }
     }
 
-    /// Begins an upload with `headers`, and returns the response, which names the encryption.
+    /// Begins an upload of `name`, and returns the response, which names the encryption.
     /// Some stores name it only for a part, so an empty one follows unless `is_enough` accepts that
     /// response. The upload is aborted, and leaves nothing.
     pub(super) async fn probe_upload(
         &self,
+        name: &str,
         headers: HeaderMap,
         is_enough: impl Fn(&HeaderMap) -> bool,
     ) -> Result<Response<Bytes>> {
-        let name = format!("{}{SNAPSHOTS}probe-encryption", self.client.endpoint.prefix());
-        let call = S3Call::new(Method::POST, Some(&name)).query(&[("uploads", "")]);
+        let call = S3Call::new(Method::POST, Some(name)).query(&[("uploads", "")]);
         let reply = self.request("write", S3Call { headers, is_probe: true, ..call }).await?;
         let Some(id) = xml::parse(reply.body()).ok().and_then(|it| it.find_text("UploadId")) else {
             return Ok(reply);
         };
         let query = [("partNumber", "1"), ("uploadId", id.as_str())];
-        let call = |method, query| S3Call::new(method, Some(&name)).query(query);
+        let call = |method, query| S3Call::new(method, Some(name)).query(query);
         let reply = match is_enough(reply.headers()) {
             true => Ok(reply),
             false => self.request("write", call(Method::PUT, &query[..])).await,

@@ -308,7 +308,7 @@ impl BucketClient {
 
     /// Sends a request of a probe. A transient failure is an error, since it proves nothing.
     async fn send_probe(&self, call: S3Call<'_>) -> Result<Response<Incoming>> {
-        let reply = self.send_unchecked(call).await?;
+        let reply = self.send_unchecked(S3Call { is_probe: true, ..call }).await?;
         if crate::http::errors::is_transient(reply.status()) {
             return Err(self.response_error(reply, "a probe of how it reads keys").await);
         }
