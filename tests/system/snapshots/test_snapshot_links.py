@@ -58,6 +58,14 @@ def test_a_stored_snapshot_restores_its_link_and_its_private_parent(make_larder,
     assert (tmp_path / "files/home").stat().st_mode == 0o40700
 
 
+def test_a_link_to_a_directory_does_not_replace_a_file(local, top):
+    local.cli("snapshot", "create", "lake", "v", "--keep")
+    (top / "latest").unlink()
+    (top / "latest").write_text("v2")
+    refusal(local, "snapshot", "restore", "lake@v", "--yes")
+    assert tree(top) == LINKED | {"latest": "v2"}
+
+
 def test_a_link_does_not_bring_back_a_target_that_was_not_named(local, top):
     local.cli("snapshot", "create", "lake", "v", "--keep")
     (top / "last").unlink()

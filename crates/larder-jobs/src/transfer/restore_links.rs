@@ -79,6 +79,16 @@ impl Copier {
             )));
         }
         let replaced = item.to.as_ref().filter(|_| now.is_none());
+        // A file that was not listed under this name would go without a backup.
+        if now.is_none()
+            && replaced.is_none()
+            && directory.stat(&key).await?.is_some_and(|it| !it.is_marker())
+        {
+            return Err(Error::denied(format!(
+                "{} was a symbolic link, and is now a file; move that away first",
+                directory.name(&key)
+            )));
+        }
         if replaced.is_some_and(|it| self.task.is_recent(to, &it.status)) {
             return Err(concurrent_write_error(to, &from.key));
         }
