@@ -92,6 +92,21 @@ def test_an_existing_destination_is_neither_closed_nor_filled(places):
     assert (places.disk / "shared/a.txt").exists() and mode(places.disk / "shared") == 0o755
 
 
+def test_an_upload_leaves_an_existing_directory_to_its_owner(places):
+    places.put({"users/ana/": ""}, Metadata=PRIVATE | {"mode": "0040755"})
+    plant(places.here / "users", {"ana/a": "secret"})
+    (places.here / "users/ana").chmod(0o700)
+    places.run(f"put -r {places.here}/users /lake/users")
+    assert marker(places, "users/ana/") == PRIVATE
+
+
+def test_a_filtered_copy_does_not_close_a_shared_destination(places):
+    make_home(places, "users")
+    places.put({"shared/other": "x"})
+    assert "--drop-protection" in places.run("sync /lake/users/ana /lake/shared --include *.txt", code=1)
+    assert places.objects("shared/") == {"other": "x"}
+
+
 def test_ordinary_directories_cost_a_repeated_sync_no_lookup(places):
     places.put({"from/a/": "", "from/a/file": "x", "from/b/file": "x"})
     time.sleep(2)  # A newer marker could change within the resolution of its date.

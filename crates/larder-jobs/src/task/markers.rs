@@ -41,16 +41,19 @@ impl Task {
 
     /// Returns whether a directory has more than markers that the job removes too.
     pub(crate) async fn has_remaining(&self, location: &Location, marker: &Entry) -> Result<bool> {
-        let stays = |it: Entry| !it.is_marker() || self.select(&it) != Selection::Selected;
+        let stays = |it: Entry| !it.is_marker() || self.leaves_out(&it);
         location.below(&marker.key).try_any(|it| ready(stays(it))).await
     }
 
     /// Returns whether a directory has entries that the job's filters keep.
     pub(crate) async fn has_unselected(&self, location: &Location, marker: &Entry) -> Result<bool> {
-        let is_listed = |key: &String| {
-            self.file_list.as_ref().is_none_or(|list| list.keys.binary_search(key).is_ok())
-        };
-        let stays = |it: Entry| !is_listed(&it.key) || self.select(&it) != Selection::Selected;
-        Ok(self.has_filters() && location.below(&marker.key).try_any(|it| ready(stays(it))).await?)
+        let stays = |it: Entry| ready(self.leaves_out(&it));
+        Ok(self.has_filters() && location.below(&marker.key).try_any(stays).await?)
+    }
+
+    fn leaves_out(&self, entry: &Entry) -> bool {
+        let list = self.file_list.as_ref();
+        list.is_some_and(|it| it.keys.binary_search(&entry.key).is_err())
+            || self.select(entry) != Selection::Selected
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct Copier {
     pub(super) match_policy: MatchPolicy,
     /// Copies from the destination to `--backup-dir`, if that is set.
     pub(crate) backup: Option<Box<Copier>>,
+    /// Whether this is such a copier.
+    pub(super) is_backup: bool,
     pub(crate) overlap: OverlapGuard,
     pub(super) carrier: Carrier,
     /// The directories that have got the attributes of their sources.
@@ -89,7 +91,8 @@ impl Copier {
             removes_extra: spec.removes_extra.is_some(),
             has_late_rounds: options.revision.is_some() && !options.is_dry_run,
             match_policy: MatchPolicy { by_date: spec.by_date, chosen: options.same_by },
-            backup: backup.map(Box::new),
+            backup: backup.map(|backup| Box::new(Self { is_backup: true, ..backup })),
+            is_backup: false,
             overlap: OverlapGuard::new(task.clone(), to.clone(), backup_directory, spec),
             carrier: Carrier::new(&task)?,
             prepared: Cache::new(PREPARED_MAX),

@@ -150,7 +150,7 @@ impl Copier {
         // Another node of the job writes the marker before any file, so the files are looked for
         // first.
         let has_files = !to.is_directory()
-            && !self.copies_marker(pair)
+            && (!self.copies_marker(pair) || self.task.has_filters())
             && (to.is_mount_root() || to.has_below(key).await?);
         let found = to.stat_directory(key).await?.map(|it| DirectoryAccess::of(&it));
         Ok(found.or(has_files.then(DirectoryAccess::default)))

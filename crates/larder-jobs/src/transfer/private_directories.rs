@@ -16,6 +16,7 @@ use crate::{
     transfer::{
         copier::Copier,
         directories::{DirectoryPair, Role, attributes, mode_of, narrowed_mode},
+        restore::is_snapshot_of,
     },
 };
 
@@ -44,7 +45,7 @@ impl Copier {
                 {
                     attempts += 1;
                 }
-                done => return done.map(|()| Vec::new()),
+                done => return done,
             }
         }
     }
@@ -67,19 +68,31 @@ impl Copier {
         Err(Error::unsupported(message).permanent())
     }
 
-    async fn restrict_marker(&self, pair: &DirectoryPair<'_>, source: &Entry) -> Result<()> {
-        let DirectoryPair { to, key, .. } = pair;
+    async fn restrict_marker(
+        &self,
+        pair: &DirectoryPair<'_>,
+        source: &Entry,
+    ) -> Result<Vec<Attribute>> {
+        let DirectoryPair { from, to, key, .. } = pair;
         let mut wanted = DirectoryAccess::of(source);
         if let Some(existing) = to.stat_directory(key).await? {
             let now = DirectoryAccess::of(&existing);
             wanted.mode = narrowed_mode(now.mode, wanted.mode);
+            if !self.copies_marker(pair) && !is_snapshot_of(from, to) {
+                wanted.uid = wanted.uid.or(now.uid);
+                wanted.gid = wanted.gid.or(now.gid);
+                if now.uid.is_some() && now.uid != wanted.uid {
+                    return self.leave_open(pair, "belongs to another user; chown it");
+                }
+            }
             if now == wanted {
-                return Ok(());
+                return Ok(Vec::new());
             }
             let mut attributes = *existing.status.attributes.unwrap_or_default();
             wanted.apply_to(&mut attributes);
             self.overlap.ensure_distinct().await?;
-            return to.set_attributes(key, existing.status.version, attributes).await.map(drop);
+            to.set_attributes(key, existing.status.version, attributes).await?;
+            return Ok(Vec::new());
         }
         let mut attributes = Attributes::default();
         if self.copies_marker(pair) {
@@ -92,14 +105,16 @@ impl Copier {
         let attributes = Some(Box::new(attributes));
         let status = FileStatus { length: 0, attributes, ..source.status.clone() };
         self.overlap.ensure_distinct().await?;
-        to.write(key, FetchReply { status, body: stream::empty().boxed() }, None).await.map(drop)
+        to.write(key, FetchReply { status, body: stream::empty().boxed() }, None).await?;
+        Ok(Vec::new())
     }
 
     /// Returns whether the directory has a marker that is one of the job's files.
     pub(super) fn copies_marker(&self, pair: &DirectoryPair<'_>) -> bool {
         let has_name = self.task.from.name(pair.key).ends_with('/')
             && !(pair.key.is_empty() && pair.to.is_mount_root());
-        self.carrier.route.from != StoreFamily::Directory && pair.role != Role::Ancestor && has_name
+        let has_markers = self.carrier.route.from != StoreFamily::Directory && !self.is_backup;
+        has_markers && pair.role != Role::Ancestor && has_name
     }
 
     /// The owners are only recorded for the mount, as those of a downloaded file are. Whoever can
