@@ -154,7 +154,7 @@ class Client:
     def free(self, path: StrPath, *, recursive: bool = False, unpin: bool = False) -> int:
         """Evicts a file or a directory from the cache, and returns the number of bytes freed.
 
-        A directory with pinned files needs `unpin`, which releases the pins at and below it.
+        Pinned files need `unpin`, which also releases the pins at and below `path`.
         """
         return _jobs.free(self._control, path, recursive=recursive, unpin=unpin)
 
