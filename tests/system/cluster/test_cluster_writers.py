@@ -38,11 +38,11 @@ def test_a_file_that_was_set_aside_cannot_be_locked_or_unlocked(paths, stored):
         winner.write(b"A")
     with fails(errno.ESTALE):
         os.fsync(loser)
-    with fails(errno.EIO):
+    with fails(errno.ESTALE):
         fcntl.lockf(loser, fcntl.LOCK_UN)
     with fails(errno.ENOLCK):
         fcntl.lockf(loser, fcntl.LOCK_EX)
-    with fails(errno.EIO):
+    with fails(errno.ESTALE):
         loser.close()
     with FileIO(paths[1], "r+") as reopened:
         fcntl.lockf(reopened, fcntl.LOCK_EX | fcntl.LOCK_NB)
