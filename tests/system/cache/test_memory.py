@@ -79,6 +79,7 @@ def test_repeated_jobs_leave_no_memory_behind(larder_on, minio, tmp_path):
     until(lambda: resident_memory(larder.process.pid, "RssAnon") - before < 16 << 20)
 
 
+@FULL
 @pytest.mark.skipif(os.geteuid() != 0, reason="before Linux 6.18, only root can make the kernel drop inodes")
 def test_an_old_kernel_forgets_inodes_beyond_the_limit(make_larder, tmp_path):
     """An inode takes its pages along, so a read shows whether the kernel has kept it."""

@@ -7,6 +7,7 @@ import time
 
 import pytest
 from botocore.exceptions import ClientError
+from support.harness import FULL
 from support.stores import mount
 
 OLD = b"old\n" * 1_000
@@ -86,7 +87,7 @@ def start(make_larder, bucket, freshness, **options):
     return larder
 
 
-@pytest.mark.parametrize("change", NEW)
+@pytest.mark.parametrize("change", ["equal", "gone", *(pytest.param(it, marks=FULL) for it in ("longer", "shorter", "empty"))])
 def test_a_stale_plan_fails_and_the_next_query_reads_the_new_table(make_larder, bucket, write, change):
     s3 = start(make_larder, bucket, "10m").s3
     listings = itertools.islice(itertools.cycle(LISTINGS), list(NEW).index(change), None)
