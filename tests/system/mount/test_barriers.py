@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
 """`sync`, `larder flush` and `larder stop` succeed only if the store has all that they cover, whatever became of an upload."""
 
 import json
@@ -11,21 +12,11 @@ import pytest
 from botocore.exceptions import ClientError
 from support.harness import ROOT, WAIT_S, call, until
 from support.proxied_lake import error_of, settled
-from support.queuing_lake import HELD, QueuingLake, pretend_reboot, sync
+from support.queuing_lake import HELD, pretend_reboot, sync, unmounted  # noqa: F401
 from support.trees import MIB
 from support.uploads import waiting
 
 FAILED, UNAVAILABLE = 1, 6
-
-
-@pytest.fixture
-def unmounted(minio, larder_on, tmp_path):
-    made = QueuingLake(minio, larder_on, tmp_path)
-    yield made
-    if made.larder.process:
-        made.larder.kill()
-    made.proxy.stop()
-    made.empty()
 
 
 @pytest.fixture

@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
 """With write-back, a change is recorded on the disk before it is acknowledged, or it fails."""
 
 import contextlib
@@ -8,18 +9,8 @@ import subprocess
 
 import pytest
 from support.proxied_lake import error_of, settled
-from support.queuing_lake import QueuingLake, sync
+from support.queuing_lake import sync, unmounted  # noqa: F401
 from support.trees import MIB
-
-
-@pytest.fixture
-def unmounted(minio, larder_on, tmp_path):
-    made = QueuingLake(minio, larder_on, tmp_path)
-    yield made
-    if made.larder.process:
-        made.larder.kill()
-    made.proxy.stop()
-    made.empty()
 
 
 @pytest.fixture

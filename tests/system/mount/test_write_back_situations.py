@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
 """The situations in which a write-back cache is most likely to lose a file, tear it or bring it back.
 
 Where a change races an upload, the expected result is the same whichever of them wins.
@@ -21,21 +22,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.harness import FULL, WAIT_S, call, rounds, until
 from support.proxied_lake import error_of, settled
-from support.queuing_lake import HELD, QueuingLake, sync
+from support.queuing_lake import HELD, sync, unmounted  # noqa: F401
 from support.servers import mount
 from support.trees import MIB, noise
 from support.uploads import waiting
-
-
-@pytest.fixture
-def unmounted(minio, larder_on, tmp_path):
-    made = QueuingLake(minio, larder_on, tmp_path)
-    yield made
-    # A stop takes a second longer, and would wait for a call that hangs.
-    if made.larder.process:
-        made.larder.kill()
-    made.proxy.stop()
-    made.empty()
 
 
 @pytest.fixture

@@ -5,6 +5,8 @@ import json
 import os
 import pathlib
 
+import pytest
+
 from support.harness import until
 from support.proxied_lake import ProxiedLake, error_of
 
@@ -70,3 +72,14 @@ def sync(path):
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+@pytest.fixture
+def unmounted(minio, larder_on, tmp_path):
+    made = QueuingLake(minio, larder_on, tmp_path)
+    yield made
+    # A stop takes a second longer, and would wait for a call that hangs.
+    if made.larder.process:
+        made.larder.kill()
+    made.proxy.stop()
+    made.empty()
