@@ -105,7 +105,7 @@ pub(crate) enum TargetEvent {
     Reserved(Creation),
     /// The name no longer has to be unused.
     Released,
-    /// The name is the draft's, because the store or an upload queue has the file.
+    /// The file was stored or queued under its name, so its creation is complete.
     Named,
     /// The file was truncated to zero.
     Emptied,
@@ -161,7 +161,7 @@ impl UploadTarget {
         Self { replaces, last_upload: LastUpload::InDoubt(None), is_late: true }
     }
 
-    /// Makes the transition for `event`.
+    /// Applies `event`. This is the only place where the state changes.
     pub(crate) fn apply(&mut self, event: TargetEvent) {
         self.last_upload = self.last_upload.after(&event, self.creation());
         let was_late = self.is_late;

@@ -24,7 +24,7 @@ use crate::{
 
 /// The name prefix of a temporary file that is still being written.
 const TEMPORARY_PREFIX: &str = ".larder-writing-";
-/// The field in which a copy passes the group of its source to its write.
+/// The attribute that carries a file's HDFS group from the source of a copy to its destination.
 const GROUP: &str = "hdfs-group";
 
 pub(crate) struct Hdfs {

@@ -34,8 +34,8 @@ pub(super) struct Requested<'a> {
     pub(super) renames: &'a Arc<Renames>,
     pub(super) old: &'a EntryName,
     pub(super) new: &'a EntryName,
-    /// If set, the new name must not exist, or have the copy that this names. The kernel has only
-    /// checked its own cache, so the move checks the store.
+    /// The precondition on the destination: it is absent, or is this rename's own copy. The store
+    /// must check it, because the kernel has checked only its dentry cache.
     pub(super) only_if: Option<Precondition>,
     pub(super) renamer: ProcessTask,
 }
