@@ -565,6 +565,18 @@ fn a_node_that_is_cut_off_renames_only_while_the_majority_does_not() {
 }
 
 #[test]
+fn a_node_that_reaches_both_sides_keeps_the_witness_only_while_it_renames() {
+    let cluster = Cluster::start(3, 0);
+    cluster.world.cut(0, 2, NEVER);
+    cluster.world.cut(2, 0, NEVER);
+    cluster.finish(cluster.begin(1, "remove", "a"), seconds(10)).unwrap();
+    cluster.finish(cluster.begin(2, "rename", "b"), seconds(30)).unwrap();
+    cluster.world.state.lock().cuts.clear();
+    cluster.wait(seconds(20));
+    assert_eq!(cluster.world.state.lock().witness, None);
+}
+
+#[test]
 fn without_conditional_writes_both_sides_go_on_and_say_so() {
     let cluster = Cluster::start(2, 0);
     cluster.world.state.lock().ignores_conditions = true;

@@ -182,8 +182,7 @@ impl Holder {
     async fn renew_lease(&self, session: Session, domain: &Domain) -> Result<RemovalLease> {
         let environment = &self.members.environment;
         let requested = self.members.now();
-        let renewal = Renewal { needs_lease: true, ..self.table.lock().renewal(session) };
-        let mandate = self.call_in(session, &NameMessage::RenewSession(renewal)).await?;
+        let mandate = self.request_mandate(session).await?;
         match mandate {
             Mandate::Unanimous => self.witness.dismiss(domain),
             Mandate::Undecided => return Err(Error::unavailable("a node does not respond")),
@@ -207,6 +206,11 @@ impl Holder {
             lease.renew_exclusive(requested, &environment.clock);
         }
         Ok(lease.clone())
+    }
+
+    async fn request_mandate(&self, session: Session) -> Result<Mandate> {
+        let renewal = Renewal { needs_lease: true, ..self.table.lock().renewal(session) };
+        self.call_in(session, &NameMessage::RenewSession(renewal)).await
     }
 
     fn start_maintenance(self: &Arc<Self>) {
@@ -242,11 +246,19 @@ impl Holder {
         while !self.witness.domains_in_use().is_empty() {
             self.members.sleep(DISMISSAL_INTERVAL).await;
             if self.members.view().lost == 0
-                && let Err(error) = self.renew(&self.witness.domains_in_use()).await
+                && let Err(error) = self.dismiss_if_unanimous().await
             {
                 tracing::debug!(%error, "the members have not agreed on an arbiter yet");
             }
         }
+    }
+
+    /// Takes no lease, which would keep the witness from a side that has files to rename.
+    async fn dismiss_if_unanimous(&self) -> Result<()> {
+        if self.request_mandate(self.session().await?).await? == Mandate::Unanimous {
+            self.witness.domains_in_use().iter().for_each(|domain| self.witness.dismiss(domain));
+        }
+        Ok(())
     }
 
     async fn renew(&self, leased: &[Domain]) -> Result<()> {
