@@ -110,7 +110,9 @@ impl Checker<'_> {
                 let may_fall_back = matches!(request.operation, Operation::List(..))
                     && history.met_store_error(request, *end);
                 let is_current = matches!(result, Ok(Answer::Current(_))) && !may_fall_back;
-                values.iter().try_for_each(|it| self.check_value(request, *end, *it, is_current))
+                values.iter().try_for_each(|&(key, value)| {
+                    self.check_value(request, *end, key, value, is_current)
+                })
             }
             Ok(Answer::Replaced(key, old, _)) if !during(key).iter().any(|it| it.value == *old) => {
                 fault("rule 6, a write rested on an old answer")
@@ -128,7 +130,7 @@ impl Checker<'_> {
             }
             Err(ErrorKind::Unavailable) if history.met_store_error(request, *end) => Ok(()),
             Err(ErrorKind::Stale) => {
-                let bounds = self.bounds(request, (request.key, Some(0)), *end);
+                let bounds = self.bounds(request, request.key, Some(0), *end);
                 let (oldest, _) = bounds.into_iter().max().unwrap_or_default();
                 let (_, of_names) = self.ages_of_mount();
                 let fresh_since = before(request.begin, of_names);
@@ -149,12 +151,13 @@ impl Checker<'_> {
         &mut self,
         request: &Request,
         end: Moment,
-        (key, value): (&'static str, Value),
+        key: &'static str,
+        value: Value,
         is_current: bool,
     ) -> Result<(), Mismatch> {
         let history = self.history;
         let states = &self.history.states[key];
-        let mut bounds = self.bounds(request, (key, value), end);
+        let mut bounds = self.bounds(request, key, value, end);
         if is_current {
             bounds.push((history.newest(key, request.begin), "rule 6, the answer was cached"));
         }
@@ -165,12 +168,17 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn bounds(&self, request: &Request, answer: (&'static str, Value), end: Moment) -> Vec<Bound> {
+    fn bounds(
+        &self,
+        request: &Request,
+        key: &'static str,
+        value: Value,
+        end: Moment,
+    ) -> Vec<Bound> {
         let history = self.history;
-        let (key, _) = answer;
         let commit = self.settings.layout.commit();
         let reaches = |from, at| history.reaches(from, at, request.node, request.begin);
-        let expired = before(request.begin, self.age_max(request, answer, end));
+        let expired = before(request.begin, self.age_max(request, key, value, end));
         let mut bounds = vec![(history.newest(key, expired), "rule 2, older than the freshness")];
         for other in &history.requests {
             let Some((at, Ok(answer))) = &other.end else { continue };
@@ -224,7 +232,7 @@ impl Checker<'_> {
     }
 
     /// Returns how old an answer with this value may be by rule 2 (`docs/tables.md`).
-    fn age_max(&self, request: &Request, (key, value): (&str, Value), end: Moment) -> Duration {
+    fn age_max(&self, request: &Request, key: &str, value: Value, end: Moment) -> Duration {
         let (of_files, of_names) = self.ages_of_mount();
         let role = self.settings.layout.role(key);
         let age = match (request.operation, role, value) {

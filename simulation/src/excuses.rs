@@ -64,7 +64,7 @@ impl History {
         let asked = self.applied.iter().filter(|it| (since..end).contains(&it.at));
         let mut asked = asked.filter(|it| it.concerns(commit));
         node != reader
-            && asked.any(|it| it.node != node && self.is_disrupted((it.node, node), it.at, end))
+            && asked.any(|it| it.node != node && self.is_disrupted(it.node, node, it.at, end))
     }
 
     /// Returns whether a read may fail because its version is gone or was listed wrongly. `oldest`
@@ -118,13 +118,13 @@ impl History {
     fn may_be_untold(&self, key: &str, state: usize, node: NodeIndex, until: Moment) -> bool {
         let state = self.states[key][state];
         state.writer.is_none_or(|writer| {
-            writer != node && self.is_disrupted((writer, node), state.since, until)
+            writer != node && self.is_disrupted(writer, node, state.since, until)
                 || self.requests.iter().any(|it| it.is_lost && (it.node, it.key) == (writer, key))
         })
     }
 
-    fn is_disrupted(&self, link: (NodeIndex, NodeIndex), since: Moment, until: Moment) -> bool {
-        let mut of_link = self.disruptions.iter().filter(|it| (it.from, it.to) == link);
+    fn is_disrupted(&self, from: NodeIndex, to: NodeIndex, since: Moment, until: Moment) -> bool {
+        let mut of_link = self.disruptions.iter().filter(|it| it.from == from && it.to == to);
         of_link.any(|it| it.start_ms <= until.ms && since.ms < it.end_ms + CATCH_UP_MS)
     }
 }

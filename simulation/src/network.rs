@@ -109,7 +109,7 @@ impl Network {
         let (respond, mut responses) = mpsc::unbounded_channel();
         let is_dead = world.lock().nodes[from].views[to].is_dead;
         watch(&world, from, to, if is_dead { PROBE_DELAY_MS } else { DETECTION_MS }, &respond);
-        transmit(&self.world, (from, to), to, respond, move |respond| {
+        transmit(&self.world, from, to, to, respond, move |respond| {
             let Some(endpoint) = world.lock().nodes[to].endpoint.clone() else {
                 return fail(&world, 1, from, respond);
             };
@@ -153,7 +153,8 @@ impl<T: Send + 'static> Connection<T> {
         if let Some(respond) = self.respond.take() {
             let deliver = move |respond: Responder<T>| _ = respond.send(result);
             let (requester, _) = self.ends;
-            transmit(&self.world, self.ends, requester, respond, deliver);
+            let (from, to) = self.ends;
+            transmit(&self.world, from, to, requester, respond, deliver);
         }
     }
 }
@@ -167,7 +168,8 @@ impl<T: Send + 'static> Drop for Connection<T> {
 /// Carries one message on a connection of `from`, and calls `deliver` unless it is lost.
 fn transmit<T: Send + 'static>(
     world: &Arc<World>,
-    (from, to): (NodeIndex, NodeIndex),
+    from: NodeIndex,
+    to: NodeIndex,
     receiver: NodeIndex,
     respond: Responder<T>,
     deliver: impl FnOnce(Responder<T>) + Send + 'static,

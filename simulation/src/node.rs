@@ -71,7 +71,7 @@ impl Node {
         let network = Arc::new(Network { world: Arc::clone(world), node });
         let entered = runtime.enter();
         let endpoint =
-            open_node((node, directory), (storage, world.settings.freshness), network, &clock);
+            open_node(node, directory, storage, world.settings.freshness, network, &clock);
         drop(entered);
         Self { gate, runtime, is_idle, endpoint, clock, ran_at_ms }
     }
@@ -96,20 +96,26 @@ impl Node {
 
 /// Opens a worker and its client on the current runtime, and starts its background task.
 pub(crate) fn open_node(
-    place: (NodeIndex, &Path),
-    store: (Arc<dyn UnderStorage>, Option<Freshness>),
+    node: NodeIndex,
+    directory: &Path,
+    storage: Arc<dyn UnderStorage>,
+    freshness: Option<Freshness>,
     peers: Arc<dyn Peers>,
     clock: &Clock,
 ) -> Endpoint {
-    let endpoint = open_idle_node((place, ByteSize(64 << 20)), store, peers, clock);
+    let endpoint =
+        open_idle_node(node, directory, ByteSize(64 << 20), storage, freshness, peers, clock);
     tokio::spawn(endpoint.worker.keep_peers_consistent());
     endpoint
 }
 
 /// Opens a node with a cache of this capacity. It takes no step of the clock for a freeze.
 pub(crate) fn open_idle_node(
-    ((node, directory), capacity): ((NodeIndex, &Path), ByteSize),
-    (storage, freshness): (Arc<dyn UnderStorage>, Option<Freshness>),
+    node: NodeIndex,
+    directory: &Path,
+    capacity: ByteSize,
+    storage: Arc<dyn UnderStorage>,
+    freshness: Option<Freshness>,
     peers: Arc<dyn Peers>,
     clock: &Clock,
 ) -> Endpoint {

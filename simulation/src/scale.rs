@@ -71,7 +71,7 @@ pub(crate) fn run(size: usize, directory: &Path) {
     runtime.block_on(async {
         let open = |node: usize| {
             let directory = directory.join(node.to_string());
-            open_node((node, &directory), (store.clone(), None), cluster.link(node), &clock)
+            open_node(node, &directory, store.clone(), None, cluster.link(node), &clock)
         };
         let nodes = cluster.endpoints.get_or_init(|| (0..size).map(open).collect());
         // Until all have registered.

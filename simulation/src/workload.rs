@@ -80,14 +80,14 @@ impl Workload {
             };
             let delay = world.delay(8 * world.settings.store_delay_ms);
             if is_table || world.chance(700) {
-                self.send(delay, (node, runs[node]), key, self.draw_read());
+                self.send(delay, node, runs[node], key, self.draw_read());
             } else if world.settings.has_outside_writers && world.chance(600) {
                 let value = world.chance(700).then(|| self.draw_value());
                 self.write_outside(delay, key, value);
             } else {
                 let node = any_node();
                 let change = self.draw_change(key);
-                self.send(delay, (node, runs[node]), key, change);
+                self.send(delay, node, runs[node], key, change);
             }
         }
     }
@@ -95,8 +95,8 @@ impl Workload {
     /// Has each node look at each file that is changed at will, so that a stale one is noticed.
     pub(crate) fn audit(&self, runs: [u32; NODES_MAX]) {
         for key in self.world.settings.layout.mutable() {
-            for node in runs.into_iter().enumerate().take(self.world.settings.nodes) {
-                self.send(0, node, key, Operation::Stat);
+            for (node, run) in runs.into_iter().enumerate().take(self.world.settings.nodes) {
+                self.send(0, node, run, key, Operation::Stat);
             }
         }
     }
@@ -151,7 +151,7 @@ impl Workload {
         match self.table_writer {
             None => self.write_outside(0, key, Some(value)),
             Some(_) => {
-                let request = start(&self.world, (node, runs[node]), key, Operation::Write(value));
+                let request = start(&self.world, node, runs[node], key, Operation::Write(value));
                 self.table_step -= usize::from(request.is_none());
                 self.table_writer = Some(request);
             }
@@ -173,9 +173,9 @@ impl Workload {
         });
     }
 
-    fn send(&self, delay: u64, node: (NodeIndex, u32), key: &'static str, operation: Operation) {
+    fn send(&self, delay: u64, node: NodeIndex, run: u32, key: &'static str, operation: Operation) {
         let world = Arc::clone(&self.world);
-        self.world.after(delay, Some(node.0), move || _ = start(&world, node, key, operation));
+        self.world.after(delay, Some(node), move || _ = start(&world, node, run, key, operation));
     }
 }
 
@@ -194,7 +194,8 @@ fn notify(world: Arc<World>, node: NodeIndex, name: &'static str) {
 /// Starts a request and returns its number, unless its node is down.
 fn start(
     world: &Arc<World>,
-    (node, run): (NodeIndex, u32),
+    node: NodeIndex,
+    run: u32,
     key: &'static str,
     operation: Operation,
 ) -> Option<usize> {

@@ -84,8 +84,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let larder = store.start_cache(plan, front)?;
     let setup = Setup { larder, store, files, mount: mount.join(MOUNT) };
     let mut rows = Vec::new();
-    for (number, case) in CASES.into_iter().enumerate() {
-        rows.extend(setup.random(number, case, (rounds, reads))?);
+    for (number, (front_end, alignment, case)) in CASES.into_iter().enumerate() {
+        rows.extend(setup.random(number, front_end, alignment, case, rounds, reads)?);
     }
     setup.store.proxy.set_pace(&REMOTE)?;
     rows.push(setup.sequential(FrontEnd::S3, 0, rounds, sequential_size)?);
@@ -105,8 +105,11 @@ impl Setup {
     fn random(
         &self,
         number: usize,
-        (front_end, alignment, case): (FrontEnd, Alignment, &str),
-        (rounds, reads): (usize, u64),
+        front_end: FrontEnd,
+        alignment: Alignment,
+        case: &str,
+        rounds: usize,
+        reads: u64,
     ) -> Result<Vec<Row>> {
         let row =
             |figure| Row { bench: "amplification", case: case.into(), figure, ..Row::default() };

@@ -99,7 +99,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     let mut rows = Vec::new();
     for (case, workload, limits) in CASES {
-        let times = plan.take_turns(&sides, |side, round| workload.run(side, round, &archive))?;
+        let times = plan
+            .take_turns(&sides, |(name, root), round| workload.run(name, root, round, &archive))?;
         rows.extend(compare(case, workload, limits, &sides, &times));
     }
     // Shut down the clients before their store.
@@ -154,7 +155,7 @@ impl Workload {
     }
 
     /// Returns the milliseconds of one round on one side.
-    fn run(self, (name, root): &(String, PathBuf), round: usize, archive: &Path) -> Result<f64> {
+    fn run(self, name: &str, root: &Path, round: usize, archive: &Path) -> Result<f64> {
         let tree = root.join(format!("tree-{round}"));
         let large = root.join("large");
         if matches!(self, Self::Save) && round > 0 {

@@ -82,10 +82,10 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (set, goal) in SMALL {
         let case = format!("Python reads {} files of {}", set.count, set.name());
-        rows.extend(compare(plan, &sides, (&case, "µs / file", goal), |it| read_small(it, set))?);
+        rows.extend(compare(plan, &sides, &case, "µs / file", goal, |it| read_small(it, set))?);
     }
-    let case = ("three quarters of a file, again and again", "µs / MiB", 2.0);
-    rows.extend(compare(plan, &sides, case, |it| read_large(plan, it))?);
+    let case = "three quarters of a file, again and again";
+    rows.extend(compare(plan, &sides, case, "µs / MiB", 2.0, |it| read_large(plan, it))?);
     let clock = Clock::system();
     (0..STATFS_CALLS).try_for_each(|_| statvfs(&root).map(drop))?;
     let larder = vec![clock.elapsed().as_secs_f64() * 1e6 / f64::from(STATFS_CALLS)];
@@ -98,7 +98,9 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 fn compare(
     plan: &Plan,
     sides: &[Side<'_>],
-    (case, figure, goal): (&str, &'static str, f64),
+    case: &str,
+    figure: &'static str,
+    goal: f64,
     measure: impl Fn(Side<'_>) -> Result<f64>,
 ) -> Result<Vec<Row>> {
     let times = plan.take_turns(sides, |side, _| measure(*side))?;

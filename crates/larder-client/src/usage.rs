@@ -86,9 +86,9 @@ impl UsageTracker {
             Principal::User(uid) => Requester::User(*uid),
         };
         let account = self
-            .find((mount, prefix_of(key), requester, caller.address), ACCOUNTS_MAX)
-            .or_else(|| self.find((mount, "", requester, caller.address), 2 * ACCOUNTS_MAX))
-            .or_else(|| self.find(("", "", Requester::Key("-"), None), usize::MAX))
+            .find(mount, prefix_of(key), requester, caller.address, ACCOUNTS_MAX)
+            .or_else(|| self.find(mount, "", requester, caller.address, 2 * ACCOUNTS_MAX))
+            .or_else(|| self.find("", "", Requester::Key("-"), None, usize::MAX))
             .expect("the catch-all account has no limit");
         note_account(Arc::clone(&account) as _);
         account
@@ -96,10 +96,13 @@ impl UsageTracker {
 
     fn find(
         &self,
-        of: (&str, &str, Requester<'_>, Option<IpAddr>),
+        mount: &str,
+        prefix: &str,
+        requester: Requester<'_>,
+        address: Option<IpAddr>,
         limit: usize,
     ) -> Option<Arc<UsageAccount>> {
-        let hash = self.hasher.hash_one(of);
+        let hash = self.hasher.hash_one((mount, prefix, requester, address));
         {
             let accounts = self.accounts.read();
             let known = accounts.get(&hash);
@@ -107,7 +110,6 @@ impl UsageTracker {
                 return known.cloned();
             }
         }
-        let (mount, prefix, requester, address) = of;
         let key = match requester {
             Requester::Key(name) => Some(name.to_owned()),
             Requester::User(uid) => Some(format!("uid:{uid}")),

@@ -111,7 +111,7 @@ async fn handle_fallback(State(state): SharedState, request: Request) -> Respons
         return page::response();
     }
     if !is_s3 && let Some(hub_request) = HubRoute::parse(&request) {
-        return state.hub.handle(&state.context.filesystem, (&request, body), hub_request).await;
+        return state.hub.handle(&state.context.filesystem, &request, body, hub_request).await;
     }
     if !is_s3 {
         return ApiError::from(Error::not_found(UNKNOWN_ROUTE)).into_response();

@@ -94,7 +94,7 @@ impl ScanMerge {
         let mut is_changed = false;
         while let Some((changed, change)) = self.changes.next_if(|(changed, _)| **changed <= *key) {
             is_changed = changed == key;
-            self.found.extend(record_of((changed, change)));
+            self.found.extend(record_of(changed, change));
         }
         if !is_changed {
             self.found.push((key.to_vec(), record.to_vec()));
@@ -103,13 +103,13 @@ impl ScanMerge {
     }
 
     pub(crate) fn finish(mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.found.extend(self.changes.filter_map(record_of));
+        self.found.extend(self.changes.filter_map(|(key, change)| record_of(key, change)));
         self.found.truncate(self.limit);
         self.found
     }
 }
 
-fn record_of((key, change): (Vec<u8>, PendingChange)) -> Option<(Vec<u8>, Vec<u8>)> {
+fn record_of(key: Vec<u8>, change: PendingChange) -> Option<(Vec<u8>, Vec<u8>)> {
     match change {
         PendingChange::Put(record) => Some((key, record)),
         PendingChange::Remove => None,

@@ -40,7 +40,9 @@ impl DepartedHistory {
 
     /// Drops old periods. All nodes do so, which keeps them from coming back.
     pub(crate) fn expire(&self, now: i64) {
-        self.map.discard(|key, _| parse(key).is_none_or(|(_, at)| is_expired(at, now)));
+        self.map.discard(|key, _| {
+            parse(key).is_none_or(|(_, (length, start))| is_expired(length, start, now))
+        });
     }
 
     /// Returns the last `seconds` of all nodes but those that are `present` again.

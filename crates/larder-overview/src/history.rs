@@ -92,7 +92,7 @@ pub(crate) fn timeline_steps(now: i64, seconds: i64) -> (i64, i64) {
     (floor(now - seconds, step), step)
 }
 
-pub(crate) fn is_expired((length, start): PeriodKey, now: i64) -> bool {
+pub(crate) fn is_expired(length: i64, start: i64, now: i64) -> bool {
     start < now - length - retention(length)
 }
 
@@ -224,7 +224,7 @@ impl History {
 
     /// Closes finished periods, drops expired ones, and returns the files to update.
     pub(crate) fn changes(&mut self, now: i64) -> HistoryChanges {
-        let old = self.periods.extract_if(.., |key, _| is_expired(*key, now));
+        let old = self.periods.extract_if(.., |&(length, start), _| is_expired(length, start, now));
         let mut changes: Vec<_> = old.map(|(key, _)| (key, None)).collect();
         self.open.retain(|&(length, start)| {
             let Some(period) = self.periods.get_mut(&(length, start)) else { return false };

@@ -111,9 +111,9 @@ impl Dispatcher {
             (Ok(()), _) if method == Method::OPTIONS => {
                 self.state.cors.preflight(&parts.headers).map_err(Arc::new)
             }
-            (Ok(()), Some((read, caller))) => self
+            (Ok(()), Some(((operation, call), caller))) => self
                 .state
-                .handle_read(read, &parts.headers, Signed::Yes, caller)
+                .handle_read(operation, call, &parts.headers, Signed::Yes, caller)
                 .await
                 .map_err(Arc::new),
             (Ok(()), None) => {

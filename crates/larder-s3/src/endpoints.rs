@@ -21,18 +21,20 @@ impl Endpoints {
     /// Returns the S3 URL for the clients of other nodes, which reach this one at the `HOST:PORT`
     /// in `advertised`. Returns `None` if they cannot reach the S3 front end.
     pub fn s3_url(&self, advertised: &str) -> Option<String> {
-        url(*self.s3.get()?, advertised)
+        let (scheme, address) = *self.s3.get()?;
+        url(scheme, address, advertised)
     }
 
     /// Returns the URL of the HTTP front end for a client that reaches this node at `host`.
     pub(crate) fn http_url(&self, host: &str) -> Option<String> {
-        url(*self.http.get()?, host)
+        let (scheme, address) = *self.http.get()?;
+        url(scheme, address, host)
     }
 }
 
 /// Returns the URL of a listener for someone who reaches this machine at `authority`, unless the
 /// listener is on loopback and they are not.
-fn url((scheme, address): (&str, SocketAddr), authority: &str) -> Option<String> {
+fn url(scheme: &str, address: SocketAddr, authority: &str) -> Option<String> {
     let authority = authority.parse::<Authority>().ok()?;
     let host = authority.host();
     if address.ip().is_unspecified() {
@@ -57,7 +59,7 @@ mod tests {
             ("127.0.0.1:2", "[::1]:1", Some("http://127.0.0.1:2")),
             ("127.0.0.1:2", "10.0.0.1:1", None),
         ] {
-            let found = url(("http", listener.parse().expect("an address")), authority);
+            let found = url("http", listener.parse().expect("an address"), authority);
             assert_eq!(found.as_deref(), expected, "{listener} from {authority}");
         }
     }

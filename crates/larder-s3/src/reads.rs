@@ -24,7 +24,8 @@ impl S3State {
     /// Authorizes and handles a read operation.
     pub(crate) async fn handle_read(
         &self,
-        (operation, call): (Operation, &S3Call),
+        operation: Operation,
+        call: &S3Call,
         headers: &HeaderMap,
         signed: Signed,
         caller: Caller,

@@ -129,9 +129,7 @@ impl S3Route for OperationRouter {
             Ok(caller) => caller,
             Err(error) => return Ok(respond(Err(error))),
         };
-        Ok(respond(
-            self.state.handle_read((operation, call), &request.headers, signed, caller).await,
-        ))
+        Ok(respond(self.state.handle_read(operation, call, &request.headers, signed, caller).await))
     }
 }
 

@@ -47,8 +47,13 @@ mod tests {
     use super::*;
 
     /// Returns how many of 1000 requests are traced.
-    fn traced(sampler: (bool, f64), front_end: FrontEnd, parent: Option<bool>) -> usize {
-        let sampler = Sampler { is_parent_based: sampler.0, ratio: sampler.1 };
+    fn traced(
+        is_parent_based: bool,
+        ratio: f64,
+        front_end: FrontEnd,
+        parent: Option<bool>,
+    ) -> usize {
+        let sampler = Sampler { is_parent_based, ratio };
         let random = Random::seeded(1);
         let info =
             RequestInfo { front_end, class: RequestClass::Read, operation: "", requester: None };
@@ -58,16 +63,16 @@ mod tests {
 
     #[test]
     fn parent_decides_only_for_a_parent_based_sampler() {
-        assert_eq!(traced((true, 0.0), FrontEnd::S3, Some(true)), 1000);
-        assert_eq!(traced((true, 1.0), FrontEnd::S3, Some(false)), 0);
-        assert_eq!(traced((false, 0.0), FrontEnd::S3, Some(true)), 0);
-        assert_eq!(traced((false, 1.0), FrontEnd::S3, Some(false)), 1000);
+        assert_eq!(traced(true, 0.0, FrontEnd::S3, Some(true)), 1000);
+        assert_eq!(traced(true, 1.0, FrontEnd::S3, Some(false)), 0);
+        assert_eq!(traced(false, 0.0, FrontEnd::S3, Some(true)), 0);
+        assert_eq!(traced(false, 1.0, FrontEnd::S3, Some(false)), 1000);
     }
 
     #[test]
     fn ratio_applies_to_new_traces_which_peers_never_start() {
-        assert!((200..300).contains(&traced((true, 0.25), FrontEnd::Fuse, None)));
-        assert_eq!(traced((true, 1.0), FrontEnd::Peer, None), 0);
+        assert!((200..300).contains(&traced(true, 0.25, FrontEnd::Fuse, None)));
+        assert_eq!(traced(true, 1.0, FrontEnd::Peer, None), 0);
     }
 
     #[test]

@@ -44,7 +44,7 @@ const PARENT: TraceContext = TraceContext {
 };
 
 /// Starts a read of `/lake/KEY` that waits for the store.
-fn start_read(tracker: &Arc<RequestTracker>, key: &str) -> (RequestTimer, WaitGuard) {
+fn start_read(tracker: &Arc<RequestTracker>, key: &str) -> WaitingRead {
     let front_end = FrontEnd::S3;
     let class = RequestClass::Read;
     let info = RequestInfo { front_end, class, operation: "GetObject", requester: None };
@@ -54,10 +54,16 @@ fn start_read(tracker: &Arc<RequestTracker>, key: &str) -> (RequestTimer, WaitGu
         note_path("lake", &[key]);
         wait(Wait::Store)
     });
-    (timer, waiting)
+    WaitingRead { timer, waiting }
 }
 
-fn finish((timer, waiting): (RequestTimer, WaitGuard)) {
+/// A read that waits for the store.
+struct WaitingRead {
+    waiting: WaitGuard,
+    timer: RequestTimer,
+}
+
+fn finish(WaitingRead { timer, waiting }: WaitingRead) {
     drop(waiting);
     timer.finish(Ending::Failed);
 }

@@ -42,17 +42,17 @@ pub(crate) fn run(seed: u64, days: u64) -> Result<(), String> {
     let results = runtime.block_on(async {
         let open = |node: usize| {
             let directory = directory.path().join(node.to_string());
-            let place = ((node, directory.as_path()), ByteSize(NODE_CAPACITY));
             let endpoint = open_idle_node(
-                place,
-                (store.clone(), mix.freshness),
+                node,
+                &directory,
+                ByteSize(NODE_CAPACITY),
+                store.clone(),
+                mix.freshness,
                 cluster.link(node),
                 &timer.clock,
             );
-            let shares = mix
-                .shares
-                .iter()
-                .map(|it| Rule::share((it.to_string(), (NODE_CAPACITY / 2, false))));
+            let shares =
+                mix.shares.iter().map(|it| Rule::share(it.to_string(), NODE_CAPACITY / 2, false));
             endpoint.worker.set_shares(shares.collect()).expect("the shares are valid");
             endpoint
         };

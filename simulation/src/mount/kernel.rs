@@ -151,7 +151,8 @@ impl Kernel {
                 self.close(opened).await?;
             }
             Call::Write(fd, offset, content) => {
-                self.write(open(fd), offset, &content.bytes()).await?
+                let (inode, opened) = open(fd);
+                self.write(inode, opened, offset, &content.bytes()).await?
             }
             Call::Resize(fd, length) => {
                 let (inode, opened) = open(fd);
@@ -163,7 +164,10 @@ impl Kernel {
                     .request(WRITER, async |vfs, request| vfs.sync(request, opened.handle).await)
                     .await?
             }
-            Call::Read(fd) => return self.read(open(fd)).await,
+            Call::Read(fd) => {
+                let (inode, opened) = open(fd);
+                return self.read(inode, opened).await;
+            }
             Call::Cat(path) => return self.cat(path).await,
             Call::Stat(path) => return self.find(path).await.map(|stat| shown(&stat)),
             Call::List(path) => return self.list(path).await,
@@ -306,7 +310,8 @@ impl Kernel {
 
     async fn write(
         &mut self,
-        (inode, opened): (u64, Opened),
+        inode: u64,
+        opened: Opened,
         offset: Option<usize>,
         bytes: &[u8],
     ) -> Result<()> {
@@ -355,7 +360,7 @@ impl Kernel {
     }
 
     /// Reads from the file system, and checks that the page cache would have given the same.
-    async fn read(&mut self, (inode, opened): (u64, Opened)) -> Result<Output> {
+    async fn read(&mut self, inode: u64, opened: Opened) -> Result<Output> {
         if let Some(id) = opened.backing {
             return Ok(Output::Data(self.read_backing_file(id)));
         }
@@ -406,7 +411,7 @@ impl Kernel {
         self.earlier_lookup = Some(stat);
         let (inode, opened) =
             self.open(path, OFlags::RDONLY).await.inspect_err(|_| self.earlier_lookup = None)?;
-        let read = self.read((inode, opened)).await;
+        let read = self.read(inode, opened).await;
         self.close(opened).await.and(read)
     }
 

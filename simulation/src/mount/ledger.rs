@@ -163,7 +163,7 @@ impl Ledger {
         content: Option<Content>,
         outcome: Outcome,
     ) {
-        self.nodes[node].drop_target((name, content.is_some()));
+        self.nodes[node].drop_target(name, content.is_some());
         self.acknowledged.extend(content.filter(|_| outcome == Outcome::Done).map(|it| it.seed));
     }
 
@@ -188,8 +188,8 @@ impl Ledger {
     pub(crate) fn end_call(&mut self, node: NodeIndex, call: Call, outcome: Outcome) {
         let account = &mut self.nodes[node];
         let ended = account.call.take().expect("only a call that has begun ends");
-        if let Some(target) = target_of(call) {
-            account.drop_target(target);
+        if let Some((name, replaces)) = target_of(call) {
+            account.drop_target(name, replaces);
         }
         if outcome != Outcome::Refused {
             self.released.append(&mut account.doomed);
@@ -250,8 +250,8 @@ impl Ledger {
 }
 
 impl NodeAccount {
-    fn drop_target(&mut self, target: (Name, bool)) {
-        let at = self.targets.iter().position(|it| *it == target);
+    fn drop_target(&mut self, name: Name, replaces: bool) {
+        let at = self.targets.iter().position(|it| *it == (name, replaces));
         self.targets.remove(at.expect("only a call that has begun ends"));
     }
 

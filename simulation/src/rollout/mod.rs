@@ -119,7 +119,7 @@ impl Rollout {
             let link = Arc::new(Link { links: Arc::clone(&links), node });
             let directory = directory.join(node.to_string());
             let capacity = ByteSize(4 * MODEL_BYTES);
-            open_idle_node(((node, &directory), capacity), (store, None), link, &clock)
+            open_idle_node(node, &directory, capacity, store, None, link, &clock)
         };
         links.endpoints.get_or_init(|| (0..=readers).map(open).collect());
         Self { links, clock, is_idle, store_calls, model }

@@ -77,14 +77,20 @@ struct Counters {
 }
 
 impl Histograms {
-    pub(super) fn record(&self, labels: (FrontEnd, RequestClass, Outcome), duration: Duration) {
+    pub(super) fn record(
+        &self,
+        front_end: FrontEnd,
+        class: RequestClass,
+        outcome: Outcome,
+        duration: Duration,
+    ) {
         static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
         thread_local! {
             static SHARD: usize = NEXT_SHARD.fetch_add(1, Ordering::Relaxed) % SHARDS;
         }
         let shard = self.shards[SHARD.with(|shard| *shard)]
             .get_or_init(|| (0..SERIES).map(|_| Counters::default()).collect());
-        let counters = &shard[index(labels)];
+        let counters = &shard[index(front_end, class, outcome)];
         let bucket = BUCKET_BOUNDS.iter().take_while(|bound| **bound < duration).count();
         counters.counts[bucket].fetch_add(1, Ordering::Relaxed);
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
@@ -96,21 +102,24 @@ impl Histograms {
         let mut all = Vec::new();
         for front_end in FrontEnd::ALL {
             for class in RequestClass::ALL {
-                all.extend(
-                    Outcome::ALL.map(|outcome| self.sum_shards((front_end, class, outcome))),
-                );
+                all.extend(Outcome::ALL.map(|outcome| self.sum_shards(front_end, class, outcome)));
             }
         }
         all.retain(|series| series.counts != [0; BUCKETS]);
         all
     }
 
-    fn sum_shards(&self, labels: (FrontEnd, RequestClass, Outcome)) -> LatencySeries {
+    fn sum_shards(
+        &self,
+        front_end: FrontEnd,
+        class: RequestClass,
+        outcome: Outcome,
+    ) -> LatencySeries {
+        let series = index(front_end, class, outcome);
         let total = |counter: &dyn Fn(&Counters) -> &AtomicU64| -> u64 {
             let shards = self.shards.iter().filter_map(OnceLock::get);
-            shards.map(|shard| counter(&shard[index(labels)]).load(Ordering::Relaxed)).sum()
+            shards.map(|shard| counter(&shard[series]).load(Ordering::Relaxed)).sum()
         };
-        let (front_end, class, outcome) = labels;
         let counts = array::from_fn(|bucket| total(&|counters| &counters.counts[bucket]));
         let sum = Duration::from_nanos(total(&|counters| &counters.sum)) * SUM_UNIT_NANOS;
         LatencySeries { front_end, class, outcome, counts, sum }
@@ -133,7 +142,7 @@ impl LatencySeries {
     }
 }
 
-fn index((front_end, class, outcome): (FrontEnd, RequestClass, Outcome)) -> usize {
+fn index(front_end: FrontEnd, class: RequestClass, outcome: Outcome) -> usize {
     let operation = front_end as usize * RequestClass::ALL.len() + class as usize;
     operation * Outcome::ALL.len() + outcome as usize
 }

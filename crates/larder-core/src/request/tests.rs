@@ -122,9 +122,14 @@ fn large_transfer_is_slow_only_if_it_stalls_or_crawls() {
 #[test]
 fn bucket_bounds_are_inclusive() {
     let tracker = RequestTracker::default();
-    let labels = (FrontEnd::Peer, RequestClass::Other, Outcome::Cancelled);
-    let durations = [seconds(0), seconds(60), seconds(61)];
-    durations.into_iter().for_each(|duration| tracker.histograms.record(labels, duration));
+    for duration in [seconds(0), seconds(60), seconds(61)] {
+        tracker.histograms.record(
+            FrontEnd::Peer,
+            RequestClass::Other,
+            Outcome::Cancelled,
+            duration,
+        );
+    }
     let [series] = &tracker.latencies()[..] else { panic!("one series") };
     assert_eq!((series.counts[0], series.counts[20], series.counts[21]), (1, 1, 1));
     assert_eq!(series.sum, seconds(121));

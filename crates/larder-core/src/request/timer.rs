@@ -100,7 +100,7 @@ impl Drop for RequestTimer {
             (Ending::Cancelled, _) => Outcome::Cancelled,
         };
         self.id.into_iter().for_each(|id| self.tracker.remove(id));
-        self.tracker.histograms.record((self.info.front_end, self.info.class, outcome), elapsed);
+        self.tracker.histograms.record(self.info.front_end, self.info.class, outcome, elapsed);
         if let Scope::Recorded(activity) = &scope
             && let Some(account) = activity.replace_account(None)
         {

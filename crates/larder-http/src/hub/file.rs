@@ -26,7 +26,8 @@ pub(super) async fn serve_file(
     caller: &Caller,
     request: &Parts,
     commit: &Commit,
-    (path, options): (&Path, ReadOptions),
+    path: &Path,
+    options: ReadOptions,
 ) -> Result<Option<Response>> {
     let Some(file) = commit.file(path.key.name()) else { return Ok(None) };
     let span =

@@ -83,20 +83,23 @@ impl HubApi {
     pub(crate) async fn handle(
         &self,
         filesystem: &Arc<Filesystem>,
-        request: (&Parts, Body),
+        request: &Parts,
+        body: Body,
         route: HubRoute,
     ) -> Response {
         let route = route.disambiguated(filesystem);
         let is_for_tokenizer = route.verb == "revision"
             && route.revision.is_none()
-            && user_agent(request.0).contains("transformers/");
-        let reply = self.try_handle(filesystem, request, &route).await.unwrap_or_else(|error| {
-            // Send the message in `x-error-message`, which Hub clients display, because a HEAD
-            // response has no body.
-            let message = error.message().replace(|c| !matches!(c, ' '..='~'), "?");
-            let header = HeaderValue::try_from(message).ok().map(|it| [("x-error-message", it)]);
-            (header, ApiError::from(error)).into_response()
-        });
+            && user_agent(request).contains("transformers/");
+        let reply =
+            self.try_handle(filesystem, request, body, &route).await.unwrap_or_else(|error| {
+                // Send the message in `x-error-message`, which Hub clients display, because a HEAD
+                // response has no body.
+                let message = error.message().replace(|c| !matches!(c, ' '..='~'), "?");
+                let header =
+                    HeaderValue::try_from(message).ok().map(|it| [("x-error-message", it)]);
+                (header, ApiError::from(error)).into_response()
+            });
         // `transformers` silently ignores a failure of this request and then skips its tokenizer
         // fixes, so add a warning header.
         let is_ignored = is_for_tokenizer && !reply.status().is_success();
@@ -106,7 +109,8 @@ impl HubApi {
     async fn try_handle(
         &self,
         filesystem: &Arc<Filesystem>,
-        (request, body): (&Parts, Body),
+        request: &Parts,
+        body: Body,
         route: &HubRoute,
     ) -> Result<Response> {
         let principal =
@@ -134,8 +138,8 @@ impl HubApi {
             let access = AccessRequest { action: action::GET, mount: name.as_str(), scope };
             let grant = filesystem.authorize(&caller, &access)?;
             let path = Path::new(name.clone(), Key::new(&route.path)?.with_version(&commit.sha)?);
-            let file = (&path, mount.read_options(filesystem, &path));
-            Box::pin(file::serve_file(filesystem, &grant, request, &commit, file)).await?
+            let options = mount.read_options(filesystem, &path);
+            Box::pin(file::serve_file(filesystem, &grant, request, &commit, &path, options)).await?
         } else {
             filesystem.authorize(&caller, &list_access(&name))?;
             let filtered = filter_commit(filesystem, &caller, &list_access(&name), &commit);

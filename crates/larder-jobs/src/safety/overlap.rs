@@ -102,7 +102,7 @@ impl OverlapGuard {
         let check = async {
             let found = source.witnesses.iter().map(|it| exists(to, format!("{within}{it}")));
             if try_join_all(found).await?.contains(&false)
-                || !self.probe((to, within), (&source.location, "")).await?
+                || !self.probe(to, within, &source.location, "").await?
             {
                 return Ok(());
             }
@@ -179,16 +179,16 @@ impl OverlapGuard {
         if self.task.file_list.as_ref().is_some_and(|file_list| file_list.is_one_file()) {
             let is_one = first.witnesses == second.witnesses
                 && exists(&second.location, first.witnesses.concat()).await?
-                && self.probe((&second.location, ""), (&first.location, "")).await?;
+                && self.probe(&second.location, "", &first.location, "").await?;
             return Ok(is_one.then_some(Nesting::Inside));
         }
         for within in candidates(first, second).await? {
-            if self.probe((&second.location, ""), (&first.location, within)).await? {
+            if self.probe(&second.location, "", &first.location, within).await? {
                 return Ok(Some(Nesting::Inside));
             }
         }
         for within in candidates(second, first).await?.into_iter().filter(|it| !it.is_empty()) {
-            if self.probe((&second.location, within), (&first.location, "")).await? {
+            if self.probe(&second.location, within, &first.location, "").await? {
                 return Ok(Some(Nesting::Contains(within.to_owned())));
             }
         }
@@ -197,10 +197,15 @@ impl OverlapGuard {
 
     /// Returns whether two directories, each a location and a path within it, are the same. `first`
     /// must be writable. The probe is spawned so that stopping the job leaves no scratch file.
-    async fn probe(&self, first: (&Location, &str), second: (&Location, &str)) -> Result<bool> {
-        let (_, first_within) = first;
+    async fn probe(
+        &self,
+        first: &Location,
+        first_within: &str,
+        second: &Location,
+        second_within: &str,
+    ) -> Result<bool> {
         let probe = Probe {
-            directories: [first, second]
+            directories: [(first, first_within), (second, second_within)]
                 .map(|(location, within)| (location.clone(), within.to_owned())),
             names: [(); 2].map(|()| scratch::name(&self.task.random)),
             // Syncing a read-only location onto itself changes nothing, so in that case the probe

@@ -37,11 +37,11 @@ fn may(policy: &Policy, action: &str, scope: Scope<'_>) -> bool {
 }
 
 /// Returns whether a condition matches in an Allow, and whether it matches in a Deny.
-fn holds(condition: &Value, request: (&str, Scope<'_>), context: &RequestContext) -> [bool; 2] {
+fn holds(condition: &Value, action: &str, scope: Scope<'_>, context: &RequestContext) -> [bool; 2] {
     ["Allow", "Deny"].map(|effect| {
         let statement =
             json!({ "Effect": effect, "Action": "*", "Resource": "*", "Condition": condition });
-        let request = AccessRequest { action: request.0, mount: "lake", scope: request.1 };
+        let request = AccessRequest { action, mount: "lake", scope };
         read(&statement).unwrap().authorize(&request, context, NOW).statement.is_some()
     })
 }
@@ -89,7 +89,7 @@ fn operators_decide_as_in_iam() {
     ] {
         let condition = json!({ operator: { key: value } });
         assert_eq!(
-            holds(&condition, (PUT, Scope::File("a")), &context),
+            holds(&condition, PUT, Scope::File("a"), &context),
             [expected; 2],
             "{condition}"
         );
@@ -105,28 +105,27 @@ fn tls_and_the_mount_are_secure_transports() {
             json!({ "NumericGreaterThanEquals": { "s3:TlsVersion": "1.2" } }),
         ] {
             let expected = [transport != Transport::Plain; 2];
-            assert_eq!(holds(&condition, (GET, Scope::File("a")), &context), expected);
+            assert_eq!(holds(&condition, GET, Scope::File("a"), &context), expected);
         }
     }
 }
 
 #[test]
 fn ambiguous_header_fails_allow_and_matches_deny() {
-    let put = (PUT, Scope::File("a"));
+    let file = Scope::File("a");
     let encrypted = json!({ "StringEquals": { format!("s3:{SSE}"): "AES256" } });
-    assert_eq!(holds(&encrypted, put, &sending(&[(SSE, "AES256")], &[])), [true, true]);
+    assert_eq!(holds(&encrypted, PUT, file, &sending(&[(SSE, "AES256")], &[])), [true, true]);
     for context in [
         sending(&[(SSE, "AES256"), (SSE, "none")], &[]),
         sending(&[(SSE, "AES256")], &[("X-Amz-Server-Side-Encryption", "none")]),
         sending(&[], &[(SSE, "AES256")]),
         sending(&[(SSE, "aes256")], &[]),
     ] {
-        assert_eq!(holds(&encrypted, put, &context), [false, true], "{context:?}");
+        assert_eq!(holds(&encrypted, PUT, file, &context), [false, true], "{context:?}");
     }
     let absent = json!({ "Null": { format!("s3:{SSE}"): true } });
-    assert_eq!(holds(&absent, put, &sending(&[(SSE, "")], &[])), [false, true]);
-    let source = (GET, Scope::File("a"));
-    assert_eq!(holds(&absent, source, &sending(&[(SSE, "AES256")], &[])), [true, true]);
+    assert_eq!(holds(&absent, PUT, file, &sending(&[(SSE, "")], &[])), [false, true]);
+    assert_eq!(holds(&absent, GET, file, &sending(&[(SSE, "AES256")], &[])), [true, true]);
 }
 
 #[test]
@@ -136,9 +135,9 @@ fn upload_part_is_evaluated_only_on_its_own_headers() {
         RequestContext { headers: context.headers.continuing_upload(), ..context }
     };
     let wrong = json!({ "StringNotEquals": { format!("s3:{SSE}"): "AES256" } });
-    assert_eq!(holds(&wrong, (PUT, Scope::File("a")), &part(&[])), [true, false]);
-    assert_eq!(holds(&wrong, (PUT, Scope::File("a")), &part(&[(SSE, "x")])), [true, true]);
-    assert_eq!(holds(&wrong, (GET, Scope::File("a")), &part(&[])), [true, true]);
+    assert_eq!(holds(&wrong, PUT, Scope::File("a"), &part(&[])), [true, false]);
+    assert_eq!(holds(&wrong, PUT, Scope::File("a"), &part(&[(SSE, "x")])), [true, true]);
+    assert_eq!(holds(&wrong, GET, Scope::File("a"), &part(&[])), [true, true]);
 }
 
 #[test]
@@ -146,7 +145,7 @@ fn unknown_key_fails_allow_and_matches_deny() {
     for key in ["aws:ResourceAccount", "s3:ExistingObjectTag/class", "aws:PrincipalTag/team"] {
         for operator in ["StringEquals", "StringNotEquals", "StringLikeIfExists", "Null"] {
             let condition = json!({ operator: { key: "${aws:PrincipalAccount}" } });
-            let found = holds(&condition, (GET, Scope::File("a")), &RequestContext::default());
+            let found = holds(&condition, GET, Scope::File("a"), &RequestContext::default());
             assert_eq!(found, [false, true], "{condition}");
         }
     }
@@ -157,7 +156,7 @@ fn precondition_is_not_inherited_by_the_completion_of_an_upload() {
     let required = json!({ "Null": { "s3:if-none-match": false } });
     let found = |headers| {
         let context = RequestContext { headers, ..RequestContext::default() };
-        holds(&required, (PUT, Scope::File("a")), &context)
+        holds(&required, PUT, Scope::File("a"), &context)
     };
     let completion = RequestHeaders::default().continuing_upload();
     assert_eq!(found(completion.clone()), [false, false]);
@@ -178,7 +177,7 @@ fn tag_names_are_a_set() {
         let headers = RequestHeaders::default().with_tags(tags);
         let context = RequestContext { headers, ..RequestContext::default() };
         let condition = json!({ operator: { "s3:RequestObjectTagKeys": "a" } });
-        assert_eq!(holds(&condition, (PUT, Scope::File("a")), &context), expected, "{condition}");
+        assert_eq!(holds(&condition, PUT, Scope::File("a"), &context), expected, "{condition}");
     }
 }
 
@@ -193,8 +192,12 @@ fn listing_without_a_prefix_needs_an_explicit_allow() {
         ("Null", "false", [false, false]),
     ] {
         let condition = json!({ operator: { "s3:prefix": value } });
-        let listing = (LIST, Scope::Listing(None, None));
-        assert_eq!(holds(&condition, listing, &RequestContext::default()), expected, "{condition}");
+        let listing = Scope::Listing(None, None);
+        assert_eq!(
+            holds(&condition, LIST, listing, &RequestContext::default()),
+            expected,
+            "{condition}"
+        );
     }
 }
 

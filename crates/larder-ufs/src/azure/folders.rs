@@ -43,7 +43,8 @@ impl Azure {
         let ((page, last_blob), folders) = try_join(self.page(&own), try_join_all(lookups)).await?;
 
         let items = page.items.into_iter().chain(folders.into_iter().flatten());
-        let mut items: Vec<_> = items.map(|item| apply_delimiter(item, request)).collect();
+        let mut items: Vec<_> =
+            items.map(|(name, status)| apply_delimiter(name, status, request)).collect();
         items.retain(|(name, _)| Some(name) > after.as_ref());
         items.sort_by(|(one, _), (other, _)| one.cmp(other));
         items.dedup_by(|(one, _), (other, _)| one == other);
@@ -56,9 +57,9 @@ impl Azure {
         items.retain(|(name, _)| page.next.is_none() || *name <= reached);
         let next = if items.len() > request.max as usize {
             items.truncate(request.max as usize);
-            Some(token(&(marker, items.last().map(|(name, _)| name.clone()))))
+            Some(token(marker.as_deref(), items.last().map(|(name, _)| name.as_str())))
         } else if is_ahead || items.len() < found {
-            page.next.map(|marker| token(&(Some(marker), Some(reached))))
+            page.next.map(|marker| token(Some(&marker), Some(&reached)))
         } else {
             page.next
         };
@@ -78,7 +79,7 @@ fn position(start: &ListStart) -> Result<Position> {
     }
 }
 
-fn token((marker, after): &Position) -> String {
+fn token(marker: Option<&str>, after: Option<&str>) -> String {
     format!("{POSITION}{}", serde_json::json!([marker, after]))
 }
 
@@ -95,15 +96,16 @@ fn pending_markers(after: &str, prefix: &str) -> Vec<String> {
 
 /// Collapses an entry into a common prefix if it contains the request's delimiter.
 fn apply_delimiter(
-    item: (String, Option<FileStatus>),
+    name: String,
+    status: Option<FileStatus>,
     request: &ListRequest,
 ) -> (String, Option<FileStatus>) {
     let end = request.delimiter.as_ref().and_then(|delimiter| {
-        let at = item.0.strip_prefix(&request.prefix)?.find(delimiter)?;
+        let at = name.strip_prefix(&request.prefix)?.find(delimiter)?;
         Some(request.prefix.len() + at + delimiter.len())
     });
     match end {
-        Some(end) => (item.0[..end].to_owned(), None),
-        None => item,
+        Some(end) => (name[..end].to_owned(), None),
+        None => (name, status),
     }
 }

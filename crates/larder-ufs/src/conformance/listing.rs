@@ -45,7 +45,7 @@ pub(super) async fn check(suite: &Suite) -> Result<(), String> {
     {
         for delimiter in suite.capabilities.delimiters.iter().copied().map(Some).chain([None]) {
             for max in [1, 2, 3, 1000] {
-                pages(suite, &names, (prefix, delimiter, max)).await?;
+                pages(suite, &names, ListParams { prefix, delimiter, max }).await?;
             }
             for after in ["list/a", "list/a/", "list/a/c/d", "list/b", "list/c/2", "list/zzz", ""] {
                 start_after(suite, &names, prefix, delimiter, after).await?;
@@ -57,7 +57,8 @@ pub(super) async fn check(suite: &Suite) -> Result<(), String> {
 
 /// Checks that the metadata in a listing matches `stat`.
 async fn listed_metadata(suite: &Suite, names: &BTreeSet<String>) -> Result<(), String> {
-    let page = list(suite, ("list/", None, 1000), ListStart::Beginning).await?;
+    let params = ListParams { prefix: "list/", delimiter: None, max: 1000 };
+    let page = list(suite, params, ListStart::Beginning).await?;
     equal("keys listed", page.entries.len(), names.len())?;
     for entry in page.entries {
         let actual = suite.store.stat(&entry.key).await.map_err(|error| error.to_string())?;
@@ -68,7 +69,13 @@ async fn listed_metadata(suite: &Suite, names: &BTreeSet<String>) -> Result<(), 
     Ok(())
 }
 
-type ListParams<'a> = (&'a str, Option<&'a str>, u32);
+/// What the pages of one listing have in common.
+#[derive(Debug, Clone, Copy)]
+struct ListParams<'a> {
+    prefix: &'a str,
+    delimiter: Option<&'a str>,
+    max: u32,
+}
 
 /// Checks a complete listing, fetched in pages of `max`.
 async fn pages(
@@ -76,7 +83,7 @@ async fn pages(
     names: &BTreeSet<String>,
     params: ListParams<'_>,
 ) -> Result<(), String> {
-    let (prefix, delimiter, max) = params;
+    let ListParams { prefix, delimiter, max } = params;
     let expected = model(names, prefix, delimiter, "");
     let mut found = Vec::new();
     let mut start = ListStart::Beginning;
@@ -105,7 +112,8 @@ async fn start_after(
 ) -> Result<(), String> {
     let mut expected = model(names, prefix, delimiter, after);
     let key = format!("{}{after}", suite.prefix);
-    let page = list(suite, (prefix, delimiter, 1000), ListStart::After(key)).await?;
+    let page =
+        list(suite, ListParams { prefix, delimiter, max: 1000 }, ListStart::After(key)).await?;
     let what = format!("list {prefix:?} by {delimiter:?} after {after:?}");
     let mut found = merged(suite, &page)?;
     // Ignore the common prefix that contains the start key: some stores return it and others do
@@ -117,9 +125,8 @@ async fn start_after(
 
 /// Checks that a continuation token can be reused.
 async fn token_reuse(suite: &Suite, names: &BTreeSet<String>) -> Result<(), String> {
-    let params = ("list/", Some("/"), 2);
-    let (prefix, delimiter, _) = params;
-    let expected = model(names, prefix, delimiter, "");
+    let params = ListParams { prefix: "list/", delimiter: Some("/"), max: 2 };
+    let expected = model(names, params.prefix, params.delimiter, "");
     let first = list(suite, params, ListStart::Beginning).await?;
     let token = first.next.ok_or("a listing in pages of 2 ended early")?;
     for _ in 0..2 {
@@ -131,7 +138,7 @@ async fn token_reuse(suite: &Suite, names: &BTreeSet<String>) -> Result<(), Stri
 
 async fn list(
     suite: &Suite,
-    (prefix, delimiter, max): ListParams<'_>,
+    ListParams { prefix, delimiter, max }: ListParams<'_>,
     start: ListStart,
 ) -> Result<crate::ListPage, String> {
     let prefix = format!("{}{prefix}", suite.prefix);

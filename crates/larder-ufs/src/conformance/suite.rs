@@ -100,7 +100,7 @@ impl Suite {
         bytes: &Bytes,
         attributes: &Attributes,
     ) -> Result<FileStatus, String> {
-        let written = self.write(name, (bytes, attributes), WritePrecondition::None).await;
+        let written = self.write(name, bytes, attributes, WritePrecondition::None).await;
         let length = bytes.len() as u64;
         let status = written.map_err(|error| format!("write {name:?}: {error}"))?;
         equal(format!("length returned by write of {name:?}"), status.length, length)?;
@@ -125,7 +125,8 @@ impl Suite {
     pub(super) async fn write(
         &self,
         name: &str,
-        (bytes, attributes): (&Bytes, &Attributes),
+        bytes: &Bytes,
+        attributes: &Attributes,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
         let key = self.key(name);

@@ -46,7 +46,7 @@ async fn create_only(suite: &Suite) -> Result<(), String> {
     let attributes = Attributes::default();
     suite.put("new/there", &old).await?;
     for (name, kind) in [("new/there", Some(ErrorKind::AlreadyExists)), ("new/free", None)] {
-        let written = suite.write(name, (&new, &attributes), WritePrecondition::IfAbsent).await;
+        let written = suite.write(name, &new, &attributes, WritePrecondition::IfAbsent).await;
         let found = written.map_err(|error| error.kind()).err();
         equal(format!("create-only write of {name:?}"), found, kind)?;
     }
@@ -55,7 +55,7 @@ async fn create_only(suite: &Suite) -> Result<(), String> {
     }
     for kind in [None, Some(ErrorKind::AlreadyExists)] {
         let made = suite
-            .write("new/marker/", (&Bytes::new(), &attributes), WritePrecondition::IfAbsent)
+            .write("new/marker/", &Bytes::new(), &attributes, WritePrecondition::IfAbsent)
             .await;
         equal("create-only write of a marker", made.map_err(|error| error.kind()).err(), kind)?;
     }

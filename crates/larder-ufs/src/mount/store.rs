@@ -238,7 +238,8 @@ impl MountedStore {
                 OpenAdapterUpload::begin(remote, share, &self.write_permits, key, attributes);
             return Ok(Box::new(begin.await?));
         }
-        let begin = OpenS3Upload::begin(self.s3()?, &self.write_permits, key, attributes, base);
+        let (store, share) = self.s3()?;
+        let begin = OpenS3Upload::begin(store, share, &self.write_permits, key, attributes, base);
         Ok(Box::new(begin.await?))
     }
 

@@ -53,7 +53,8 @@ pub(crate) struct OpenS3Upload {
 impl OpenS3Upload {
     /// Creates the upload in the store. `write_permits` are those of the mount.
     pub(crate) async fn begin(
-        (store, share): (&Arc<S3Store>, &BudgetShare),
+        store: &Arc<S3Store>,
+        share: &BudgetShare,
         write_permits: &Arc<Semaphore>,
         key: &Key,
         attributes: &Attributes,

@@ -108,7 +108,7 @@ impl Interests {
         let Some(mut requests) = state.requests(now) else { return };
         let sequence = state.sequence;
         for topic in unused(&state, now) {
-            state.leases.release((topic, sequence), now);
+            state.leases.release(topic, sequence, now);
             requests.about(topic).holds.push((topic, Duration::ZERO));
         }
         if !requests.is_empty() {

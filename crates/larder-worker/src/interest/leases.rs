@@ -82,7 +82,7 @@ impl Leases {
         self.by_topic.get(&topic).filter(|lease| lease.until > now).map(|lease| lease.used)
     }
 
-    pub(super) fn release(&mut self, (topic, sequence): (Topic, u64), now: Duration) {
+    pub(super) fn release(&mut self, topic: Topic, sequence: u64, now: Duration) {
         self.by_topic.entry(topic).and_modify(|it| (it.until, it.released) = (now, sequence));
     }
 
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(leases.find(need, 60 * SECOND), None);
         leases.grant(need.topic(), 2, 60 * SECOND, 180 * SECOND, 60 * SECOND);
         assert_eq!(leases.find(need, 60 * SECOND), Some(SECOND), "it was renewed in time");
-        leases.release((need.topic(), 4), 61 * SECOND);
+        leases.release(need.topic(), 4, 61 * SECOND);
         leases.grant(need.topic(), 3, 60 * SECOND, 181 * SECOND, 62 * SECOND);
         assert_eq!(leases.find(need, 62 * SECOND), None, "a late grant follows a release");
     }

@@ -365,11 +365,7 @@ mod tests {
         }
     }
 
-    fn listed(
-        files: &[&str],
-        prefixes: &[&str],
-        (after, next): (&str, Option<&str>),
-    ) -> CachedListing {
+    fn listed(files: &[&str], prefixes: &[&str], after: &str, next: Option<&str>) -> CachedListing {
         let entry = |name: &&str| ListEntry {
             key: Key::new(name).expect("legal"),
             status: status("1"),
@@ -407,7 +403,7 @@ mod tests {
         for generation in [0, 2, 1] {
             listings.insert(
                 ListKey { generation, request: request("", None) },
-                listed(&["a"], &[], ("", None)),
+                listed(&["a"], &[], "", None),
             );
         }
         let is_cached = |generation| {
@@ -422,8 +418,7 @@ mod tests {
         let flat = ListRequest { max: 3, ..request("", None) };
         let key = first_generation(flat.clone());
         let change = |name: &str, now| change(&listings, name, now);
-        let keep =
-            || listings.insert(key.clone(), listed(&["b", "c", "d"], &[], ("", Some("next"))));
+        let keep = || listings.insert(key.clone(), listed(&["b", "c", "d"], &[], "", Some("next")));
         keep();
         ["c", "d"].iter().for_each(|name| change(name, None));
         change("d", Some(status("2")));
@@ -441,11 +436,11 @@ mod tests {
     #[test]
     fn page_with_unknown_start_is_not_cached() {
         let listings = ListingCache::new();
-        let first = listed(&["a", "c"], &[], ("", Some("token"))).page;
+        let first = listed(&["a", "c"], &[], "", Some("token")).page;
         let coverage = |start: &str| {
             let request =
                 ListRequest { start: ListStart::Token(start.into()), ..request("", None) };
-            let page = listed(&["f"], &[], ("", None));
+            let page = listed(&["f"], &[], "", None);
             let listed =
                 CachedListing { coverage: listings.coverage(&request, &page.page), ..page };
             listings.insert(first_generation(request.clone()), listed);
@@ -459,7 +454,7 @@ mod tests {
     #[test]
     fn page_covers_names_between_its_bounds() {
         let flat = request("", None);
-        let page = listed(&["b", "d"], &[], ("a", Some("token")));
+        let page = listed(&["b", "d"], &[], "a", Some("token"));
         assert_eq!(
             page.lookup(&flat, "a"),
             ListingLookup::NotCovered,
@@ -469,7 +464,7 @@ mod tests {
         assert_eq!(page.lookup(&flat, "c"), ListingLookup::Absent);
         assert_eq!(page.lookup(&flat, "e"), ListingLookup::NotCovered, "another page follows");
         let tree = request("t/", Some("/"));
-        let page = listed(&["t/x"], &["t/d/"], ("", None));
+        let page = listed(&["t/x"], &["t/d/"], "", None);
         assert_eq!(page.lookup(&tree, "t/d/any/thing"), ListingLookup::InPrefix("t/d/"));
         assert_eq!(page.lookup(&tree, "t/e/f"), ListingLookup::Absent);
         assert_eq!(page.lookup(&tree, "t/y"), ListingLookup::Absent);
@@ -480,7 +475,7 @@ mod tests {
         let listings = ListingCache::new();
         let tree = request("t/", Some("/"));
         let key = first_generation(tree.clone());
-        listings.insert(key.clone(), listed(&["t/b"], &["t/d/"], ("", None)));
+        listings.insert(key.clone(), listed(&["t/b"], &["t/d/"], "", None));
         let change = |name: &str, now| change(&listings, name, now);
         change("t/a", Some(status("1")));
         change("t/b", Some(status("2")));
@@ -502,7 +497,7 @@ mod tests {
     fn a_new_marker_adds_its_prefix_unless_it_hides_a_file() {
         let listings = ListingCache::new();
         let key = first_generation(request("t/", Some("/")));
-        listings.insert(key.clone(), listed(&["t/b"], &["t/a/", "t/e/"], ("", None)));
+        listings.insert(key.clone(), listed(&["t/b"], &["t/a/", "t/e/"], "", None));
         let directory = "/lake/t/d/".parse().expect("a path");
         assert_eq!(listings.last_seen_empty(&directory), Some(Timestamp(3)));
         change(&listings, "t/d/", Some(status("1")));
@@ -518,7 +513,7 @@ mod tests {
         for now in [Some(status("1")), None] {
             let listings = ListingCache::new();
             let key = first_generation(request("t/", Some("/")));
-            listings.insert(key.clone(), listed(&[], &["t/a/"], ("", None)));
+            listings.insert(key.clone(), listed(&[], &["t/a/"], "", None));
             change(&listings, "t/a", now);
             assert!(listings.get(&key).is_none());
         }
@@ -533,7 +528,7 @@ mod tests {
                 let key = first_generation(request(prefix, delimiter));
                 let files: Vec<&str> =
                     ["t/a", "u/b"].into_iter().filter(|file| file.starts_with(prefix)).collect();
-                listings.insert(key, listed(&files, &[], ("", None)));
+                listings.insert(key, listed(&files, &[], "", None));
             }
         };
         let left = || {
@@ -561,7 +556,7 @@ mod tests {
     fn expired_page_still_conflicts_with_an_overlapping_request() {
         let listings = ListingCache::new();
         let path = "/lake/t/a".parse().expect("a path");
-        listings.insert(first_generation(request("t/", None)), listed(&["t/a"], &[], ("", None)));
+        listings.insert(first_generation(request("t/", None)), listed(&["t/a"], &[], "", None));
         let conflicts = |version, sent| {
             listings.expire_contradicted(
                 &path,
@@ -577,7 +572,7 @@ mod tests {
         let listings = ListingCache::new();
         for number in 0..300_000 {
             let key = first_generation(request(&format!("{number}/"), None));
-            listings.insert(key, listed(&[], &[], ("", None)));
+            listings.insert(key, listed(&[], &[], "", None));
         }
         assert!(listings.by_prefix.lock().count <= 2 * listings.pages.len() + 1_025);
     }

@@ -227,7 +227,10 @@ mod tests {
             join_distance_max: 0,
             source: FetchSource::Store,
             ownership: Ownership::Owned,
-            prediction: (Predictor::Sequential, ByteRange::new(0, 0)),
+            prediction: Prediction {
+                predictor: Predictor::Sequential,
+                range: ByteRange::new(0, 0),
+            },
         }
     }
 

@@ -31,3 +31,4 @@ pub(crate) use fetch::{FetchReader, FetchSource, FetchStep, ReceivedChunk};
 pub(crate) use fetch_table::Gap;
 pub(crate) use fetcher::{Fetcher, NewStream};
 pub(crate) use intake::{CompletePage, PageAssembler};
+pub(crate) use unread::Prediction;

@@ -45,7 +45,11 @@ struct UnreadRanges {
 }
 
 /// The predictor of a fetch, and the range in which no reader has asked for its pages.
-pub(crate) type Prediction = (Predictor, ByteRange);
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Prediction {
+    pub(crate) predictor: Predictor,
+    pub(crate) range: ByteRange,
+}
 
 /// Two generations of ranges, the newer one first. No byte is in both.
 #[derive(Debug)]
@@ -64,7 +68,7 @@ impl UnreadBytes {
         &self,
         content: FileContent,
         range: ByteRange,
-        (predictor, predicted): Prediction,
+        Prediction { predictor, range: predicted }: Prediction,
         now: Duration,
     ) {
         self.scheduler.advance(now);
@@ -189,7 +193,10 @@ mod tests {
     const LENGTH: u64 = 10 * PAGE_SIZE + 5;
 
     fn add(unread: &UnreadBytes, id: ContentId, range: ByteRange, predicted_from: u64) {
-        let prediction = (Predictor::Sequential, ByteRange::new(predicted_from, u64::MAX));
+        let prediction = Prediction {
+            predictor: Predictor::Sequential,
+            range: ByteRange::new(predicted_from, u64::MAX),
+        };
         unread.add(FileContent { id, length: LENGTH }, range, prediction, Duration::ZERO);
     }
 

@@ -183,8 +183,10 @@ impl MountCounters {
 impl Mount {
     pub(super) fn new(
         store: OpenedMount,
-        (account, history): (usize, Arc<MountHistory>),
-        (streams, freshness_rules): (Arc<StreamController>, Arc<FreshnessRules>),
+        account: usize,
+        history: Arc<MountHistory>,
+        streams: Arc<StreamController>,
+        freshness_rules: Arc<FreshnessRules>,
         metrics: &Metrics,
     ) -> Self {
         let OpenedMount { record, storage } = store;

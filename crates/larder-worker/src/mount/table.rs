@@ -59,15 +59,21 @@ impl WorkerMounts {
             }
             None => Arc::default(),
         };
-        let past = match self.get(&name) {
+        let (account, history) = match self.get(&name) {
             Ok(before) if !before.is_retired() => (before.account, Arc::clone(&before.history)),
             _ => {
                 let number = self.count.fetch_add(1, Ordering::Relaxed);
                 ((number as usize).min(accounts - 1), Arc::new(MountHistory::new(number)))
             }
         };
-        let mount =
-            Arc::new(Mount::new(store, past, (streams, Arc::clone(&self.freshness)), metrics));
+        let mount = Arc::new(Mount::new(
+            store,
+            account,
+            history,
+            streams,
+            Arc::clone(&self.freshness),
+            metrics,
+        ));
         self.by_name.write().insert(name, mount);
     }
 

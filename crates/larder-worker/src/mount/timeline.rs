@@ -68,14 +68,18 @@ impl Timeline {
 
 impl TimeTable {
     fn record(&self, name: &str, now: Timestamp) {
-        let table = self.0.get_or_init(|| {
+        let (state, times) = self.0.get_or_init(|| {
             (RandomState::new(), std::iter::repeat_with(AtomicI64::default).take(BUCKETS).collect())
         });
-        bucket(table, name).fetch_max(now.0, Ordering::SeqCst);
+        bucket(state, times, name).fetch_max(now.0, Ordering::SeqCst);
     }
 
     fn last(&self, name: &str) -> Timestamp {
-        Timestamp(self.0.get().map_or(0, |table| bucket(table, name).load(Ordering::SeqCst)))
+        Timestamp(
+            self.0
+                .get()
+                .map_or(0, |(state, times)| bucket(state, times, name).load(Ordering::SeqCst)),
+        )
     }
 }
 
@@ -85,7 +89,7 @@ fn directories(key: &Key) -> impl Iterator<Item = &str> {
     name.match_indices('/').map(|(slash, _)| &name[..=slash]).chain([""])
 }
 
-fn bucket<'a>((state, times): &'a (RandomState, Box<[AtomicI64]>), name: &str) -> &'a AtomicI64 {
+fn bucket<'a>(state: &RandomState, times: &'a [AtomicI64], name: &str) -> &'a AtomicI64 {
     // The result is below the bucket count, so the cast is lossless.
     &times[(state.hash_one(name) % BUCKETS as u64) as usize]
 }

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     listing_cache::is_same_content,
-    miss::{FetchSource, NewStream},
+    miss::{FetchSource, NewStream, Prediction},
     mount::{Mount, Subject},
     replaced::VERIFY_BYTES_MAX,
 };
@@ -430,10 +430,13 @@ fn revalidation_of(cached: Option<&FileStatus>) -> Option<Cause> {
 }
 
 /// Returns which pages of an open's response are prefetched: all, or those before the read.
-fn prediction(intent: OpenIntent, length: u64) -> (Predictor, ByteRange) {
+fn prediction(intent: OpenIntent, length: u64) -> Prediction {
     let read = intent.span.and_then(|span| span.resolve(length));
     let footer = ByteRange::new(0, read.map_or(0, |read| page::align(read, length).start));
-    intent.predictor.map_or((Predictor::Footer, footer), |it| (it, ByteRange::new(0, length)))
+    match intent.predictor {
+        Some(predictor) => Prediction { predictor, range: ByteRange::new(0, length) },
+        None => Prediction { predictor: Predictor::Footer, range: footer },
+    }
 }
 
 /// Converts metadata relayed by a peer into an ordinary store response, backdating `requested_at`

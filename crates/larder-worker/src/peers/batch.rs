@@ -74,7 +74,8 @@ impl CallBatcher {
     /// Sends a request whose answer has no file data.
     pub(crate) async fn ask(
         self: &Arc<Self>,
-        (peers, node): (&Arc<dyn Peers>, WorkerId),
+        peers: &Arc<dyn Peers>,
+        node: WorkerId,
         request: PeerRequest,
     ) -> Result<PeerResponse> {
         if BatchScope::current().is_some()

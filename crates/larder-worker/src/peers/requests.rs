@@ -155,7 +155,7 @@ impl PeerRouter {
         let peers = self.peers(mount)?;
         let slot = Piece::at(0, 0).slot(mount.file_id(&path.key));
         let owner = self.responsive_owner(mount, peers, slot)?;
-        match self.cached_version_at((peers, owner), mount, path).await? {
+        match self.cached_version_at(peers, owner, mount, path).await? {
             PeerResponse::Status(status, age) => Some((status?, age)),
             _ => None,
         }
@@ -163,13 +163,14 @@ impl PeerRouter {
 
     async fn cached_version_at(
         &self,
-        peer: (&Arc<dyn Peers>, WorkerId),
+        peers: &Arc<dyn Peers>,
+        node: WorkerId,
         mount: &Mount,
         path: &Path,
     ) -> Option<PeerResponse> {
         let request = peer_request(mount, PeerOperation::CachedVersion { key: path.key.clone() });
         self.clock
-            .timeout(PEER_VERSION_TIMEOUT, self.batcher.ask(peer, request))
+            .timeout(PEER_VERSION_TIMEOUT, self.batcher.ask(peers, node, request))
             .await
             .and_then(Result::ok)
     }
@@ -184,7 +185,7 @@ impl PeerRouter {
         let peers = self.peers(mount)?;
         let holders = peers.holders(Piece::at(0, 0).slot(mount.file_id(&path.key)));
         let responses =
-            holders.into_iter().map(|node| self.cached_version_at((peers, node), mount, path));
+            holders.into_iter().map(|node| self.cached_version_at(peers, node, mount, path));
         join_all(responses).await.into_iter().find_map(|response| match response {
             Some(PeerResponse::Status(cached, _)) => cached,
             _ => None,

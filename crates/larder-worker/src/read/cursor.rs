@@ -27,7 +27,7 @@ use super::{
 use crate::{
     advisor::CacheSizeAdvisor,
     foundation::Foundation,
-    miss::{FetchReader, FetchSource, FetchStep, Fetcher, Gap},
+    miss::{FetchReader, FetchSource, FetchStep, Fetcher, Gap, Prediction},
     mount::{FileVersion, Mount},
     replaced::ReplacedVersions,
     resources::Resources,
@@ -436,7 +436,7 @@ impl ReadCursor {
         let (source, piece_end) = self.source_at(position);
         let range = ByteRange::new(range.start, range.end.min(piece_end));
         let asked = page::align(self.rest, content.length);
-        let prediction = match self.purpose {
+        let (predictor, predicted) = match self.purpose {
             CursorPurpose::Prefetch(predictor) => (predictor, range),
             _ if range.start < asked.start => (Predictor::Footer, ByteRange::new(0, asked.start)),
             _ => (Predictor::Sequential, ByteRange::new(asked.end, range.end)),
@@ -453,7 +453,7 @@ impl ReadCursor {
             join_distance_max,
             source,
             ownership,
-            prediction,
+            prediction: Prediction { predictor, range: predicted },
         }
     }
 

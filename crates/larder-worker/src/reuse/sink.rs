@@ -73,7 +73,8 @@ impl PageSink {
     pub(crate) fn put(
         &self,
         content: FileContent,
-        (index, bytes): (PageIndex, PageBytes),
+        index: PageIndex,
+        bytes: PageBytes,
         hold: impl Any + Send,
         writes: &PendingWrites,
     ) {
@@ -142,8 +143,8 @@ impl PageSink {
         let reading = tokio::task::spawn_blocking(move || assemble(&pages, &pieces, to));
         let writes = PendingWrites::new();
         // A panic in the task has already been reported.
-        for page in reading.await.unwrap_or_default() {
-            self.put(to, page, Arc::clone(&lease), &writes);
+        for (index, bytes) in reading.await.unwrap_or_default() {
+            self.put(to, index, bytes, Arc::clone(&lease), &writes);
         }
         writes.wait().await;
     }

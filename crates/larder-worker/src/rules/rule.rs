@@ -181,7 +181,7 @@ impl Rule {
 
     /// Creates the rule for an access key's quota, or for its share of the cluster. The files of a
     /// share are evicted only after those without one.
-    pub fn share((key, (bytes, is_cluster_wide)): (String, (u64, bool))) -> Self {
+    pub fn share(key: String, bytes: u64, is_cluster_wide: bool) -> Self {
         let priority = is_cluster_wide.then_some(Priority::High);
         let quota = Some(ByteSize(bytes));
         let path = RulePath::for_access_key(key);

@@ -121,7 +121,7 @@ fn a_rule_changes_only_the_settings_that_it_names() {
 fn a_share_holds_under_every_rule_without_a_size_of_its_own() {
     let low = Some(Priority::Low);
     let rules = RuleSet::new(vec![
-        Rule::share(("team".to_owned(), (20, false))),
+        Rule::share("team".to_owned(), 20, false),
         Rule { prefetch: Some(false), ..rule("/lake") },
         Rule { priority: low, ..rule("/lake/low") },
         Rule { quota: Some(ByteSize(100)), ..rule("/lake/quota") },

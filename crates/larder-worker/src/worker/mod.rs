@@ -352,7 +352,6 @@ impl Worker {
         let write_cache = WriteCache::new(&resources, &foundation);
         let sources = CopySources::new(&resources, &foundation);
         let move_locks = MoveLocks::new(&resources, &foundation.router);
-        let shared = (&sources, &move_locks);
         let evictor = Evictor::new(&resources, &foundation);
         let loader = Loader::new(&resources, &foundation, &fetcher, &opener, &contents);
         let directories = CacheDirectories::new(&resources);
@@ -369,8 +368,15 @@ impl Worker {
                 Arc::clone(&foundation.router),
                 Arc::clone(&publisher),
             ),
-            writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, shared),
-            forwarder: Forwarder::new(&resources, &publisher, &write_cache, shared),
+            writer: Writer::new(
+                &resources,
+                &publisher,
+                &preconditions,
+                &write_cache,
+                &sources,
+                &move_locks,
+            ),
+            forwarder: Forwarder::new(&resources, &publisher, &write_cache, &sources, &move_locks),
             trees: TreePrefetcher::new(&resources, &foundation, &fetcher, &lister, &loader),
             loader,
             purger: Purger::new(&resources, &foundation, &evictor),

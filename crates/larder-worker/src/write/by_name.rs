@@ -47,7 +47,7 @@ impl Writer {
                 && let Ok(status) = mount.storage.foreground().stat(&path.key).await
             {
                 if let Some(cached) = cached.filter(|it| it.is_same_file(&status)) {
-                    cached.link((&mount, &path), &status);
+                    cached.link(&mount, &path, &status);
                 }
                 // A regular file was renamed, so cached listings can be updated in place.
                 this.publisher
@@ -118,7 +118,7 @@ impl Writer {
             let Some(status) = found.ok().filter(|it| cached.is_same_file(it)) else {
                 return Vec::new();
             };
-            cached.link((mount, path), &status);
+            cached.link(mount, path, &status);
             return vec![(path.key.clone(), status)];
         }
         let EntryOperation::Rename { from, .. } = call else { return Vec::new() };
@@ -130,7 +130,7 @@ impl Writer {
             let key =
                 Key::new(&format!("{}/{}", path.key, old.as_str().strip_prefix(&prefix)?)).ok()?;
             let cached = self.sources.find(mount, &Path::new(name.clone(), old))?;
-            cached.link((mount, &Path::new(name.clone(), key.clone())), &cached.status);
+            cached.link(mount, &Path::new(name.clone(), key.clone()), &cached.status);
             Some((key, cached.status.clone()))
         });
         linked.collect()

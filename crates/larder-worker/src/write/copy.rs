@@ -138,7 +138,7 @@ async fn copy_version(
     let copied =
         mount.storage.copy_from(from, &to.key, store_precondition(only_if.as_ref())).await?;
     if let Some(cached) = cached.filter(|it| it.length() == copied.length) {
-        cached.share_with((mount, to), &copied.version).await;
+        cached.share_with(mount, to, &copied.version).await;
     }
     Ok(copied)
 }
@@ -156,7 +156,7 @@ async fn copy_current(
     let over = store_precondition(only_if.as_ref());
     let copied = store.copy(&from.key, &to.key, attributes.as_ref(), over).await?;
     if let Some(cached) = cached.filter(|it| it.length() == copied.length) {
-        cached.share_with((mount, to), &copied.version).await;
+        cached.share_with(mount, to, &copied.version).await;
     }
     Ok(copied)
 }
@@ -174,7 +174,7 @@ async fn update_attributes(
         let is_current = cached.is_current().await;
         let copied = copy_current(mount, request, None).await?;
         if is_current && cached.is_same_file(&copied) {
-            cached.link((mount, path), &copied);
+            cached.link(mount, path, &copied);
         }
         return Ok(copied);
     }
@@ -185,6 +185,6 @@ async fn update_attributes(
     let over = WritePrecondition::IfVersion(&cached.status.version);
     let store = mount.storage.foreground();
     let copied = store.copy(&path.key, &path.key, attributes.as_ref(), over).await?;
-    cached.link((mount, path), &copied);
+    cached.link(mount, path, &copied);
     Ok(copied)
 }

@@ -98,13 +98,18 @@ impl CachedSource {
 
     /// Lets the copy at `path` use the source's pages, if it provably has the same bytes. Returns
     /// whether it has. `version` must be the one that the copy created.
-    pub(super) async fn share_with(mut self, to: (&Mount, &Path), version: &Version) -> bool {
+    pub(super) async fn share_with(
+        mut self,
+        mount: &Mount,
+        path: &Path,
+        version: &Version,
+    ) -> bool {
         let is_proven = match self.mount.storage.is_s3() {
             true => self.has_etag(version).await,
             false => self.is_current().await,
         };
         if is_proven {
-            self.link_version(to, version, self.length());
+            self.link_version(mount, path, version, self.length());
         }
         is_proven
     }
@@ -118,8 +123,8 @@ impl CachedSource {
 
     /// Lets the file with the status `copy` use the source's pages, unless its length differs. The
     /// caller must have proof.
-    pub(super) fn link(&self, to: (&Mount, &Path), copy: &FileStatus) {
-        self.link_version(to, &copy.version, copy.length);
+    pub(super) fn link(&self, mount: &Mount, path: &Path, copy: &FileStatus) {
+        self.link_version(mount, path, &copy.version, copy.length);
     }
 
     /// Returns whether the store has the cached version now.
@@ -136,7 +141,7 @@ impl CachedSource {
             || now.zip(before).is_some_and(|(now, before)| now.is_continuation_of(&before))
     }
 
-    fn link_version(&self, (mount, path): (&Mount, &Path), version: &Version, length: u64) {
+    fn link_version(&self, mount: &Mount, path: &Path, version: &Version, length: u64) {
         let content = FileContent { id: mount.content_id(&path.key, version), length };
         self.sources.copies.link(self.content(), CachedFile { path: path.clone(), content });
     }

@@ -76,7 +76,8 @@ impl Forwarder {
         resources: &Resources,
         publisher: &Arc<ChangePublisher>,
         write_cache: &Arc<WriteCache>,
-        (sources, locks): (&Arc<CopySources>, &Arc<MoveLocks>),
+        sources: &Arc<CopySources>,
+        locks: &Arc<MoveLocks>,
     ) -> Arc<Self> {
         Arc::new(Self {
             mounts: Arc::clone(&resources.mounts),
@@ -312,9 +313,10 @@ impl Forwarder {
         match effect {
             Effect::Abort { upload } => drop(self.uploads.remove(mount, upload)),
             Effect::Complete { key, upload, parts, etag } => {
-                let upload = (mount, key, &**upload);
-                let manifest = (&**parts, etag.as_deref());
-                let cached = self.uploads.complete(upload, manifest, document).await;
+                let cached = self
+                    .uploads
+                    .complete(mount, key, upload, parts, etag.as_deref(), document)
+                    .await;
                 if let Some((version, length)) = cached {
                     return vec![(key.clone(), NewFileState::Version(version, length))];
                 }
@@ -322,7 +324,7 @@ impl Forwarder {
             Effect::Copy { key, .. } => {
                 if let Some((source, version)) = source.zip(parse_copy(document))
                     && let length = source.length()
-                    && source.share_with((mount, &path_of(mount, key)), &version).await
+                    && source.share_with(mount, &path_of(mount, key), &version).await
                 {
                     return vec![(key.clone(), NewFileState::Version(version, length))];
                 }

@@ -50,7 +50,8 @@ impl MoveLockTable {
     pub(super) fn lock(
         &mut self,
         lock: &MoveLock,
-        (now, expiry): (Duration, Duration),
+        now: Duration,
+        expiry: Duration,
         is_superseded: impl Fn(&MoveLock) -> bool,
     ) -> LockReply {
         self.locks.retain(|held| held.expiry > now);
@@ -136,7 +137,8 @@ fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
 mod tests {
     use super::*;
 
-    const LEASE: (Duration, Duration) = (Duration::ZERO, Duration::from_secs(10));
+    const NOW: Duration = Duration::ZERO;
+    const EXPIRY: Duration = Duration::from_secs(10);
 
     fn lock(kind: MoveKind, from: &str, to: &str) -> MoveLock {
         MoveLock { node: WorkerId(1), id: 0, kind, from: from.into(), to: to.into() }
@@ -149,15 +151,15 @@ mod tests {
         let begin = |table: &mut MoveLockTable, file: &str, now| {
             table.begin_change(ChangeKind::Write, &[file.into()], now)
         };
-        let earlier = begin(&mut table, "a/x", LEASE.0).unwrap();
-        assert!(begin(&mut table, "ab", LEASE.0).is_some_and(|other| other != earlier));
-        assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Draining);
-        assert_eq!(begin(&mut table, "a/y", LEASE.0), None);
-        assert_eq!(begin(&mut table, "b/deep/y", LEASE.0), None);
-        assert!(begin(&mut table, "c/y", LEASE.0).is_some());
+        let earlier = begin(&mut table, "a/x", NOW).unwrap();
+        assert!(begin(&mut table, "ab", NOW).is_some_and(|other| other != earlier));
+        assert_eq!(table.lock(&rename, NOW, EXPIRY, |_| false), LockReply::Draining);
+        assert_eq!(begin(&mut table, "a/y", NOW), None);
+        assert_eq!(begin(&mut table, "b/deep/y", NOW), None);
+        assert!(begin(&mut table, "c/y", NOW).is_some());
         table.end_change(earlier);
-        assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Granted);
-        assert!(begin(&mut table, "a/y", LEASE.1).is_some(), "the lease has expired");
+        assert_eq!(table.lock(&rename, NOW, EXPIRY, |_| false), LockReply::Granted);
+        assert!(begin(&mut table, "a/y", EXPIRY).is_some(), "the lease has expired");
     }
 
     #[test]
@@ -171,11 +173,11 @@ mod tests {
         ];
         for (first, second, is_excluded) in cases {
             let mut table = MoveLockTable::default();
-            assert_eq!(table.lock(&first, LEASE, |_| false), LockReply::Granted);
-            let is_refused = table.lock(&second, LEASE, |_| false) == LockReply::Refused;
+            assert_eq!(table.lock(&first, NOW, EXPIRY, |_| false), LockReply::Granted);
+            let is_refused = table.lock(&second, NOW, EXPIRY, |_| false) == LockReply::Refused;
             assert_eq!(is_refused, is_excluded, "{first:?} {second:?}");
             table.unlock(&first);
-            assert_eq!(table.lock(&second, LEASE, |_| false), LockReply::Granted);
+            assert_eq!(table.lock(&second, NOW, EXPIRY, |_| false), LockReply::Granted);
         }
     }
 }

@@ -214,7 +214,7 @@ impl MoveLocks {
     /// same peer is over, or belongs to a process that has ended.
     pub(crate) fn lock_for_peer(&self, lock: &MoveLock) -> LockReply {
         let now = self.clock.elapsed();
-        self.table.lock().lock(lock, (now, now + LEASE), |other| other.node == lock.node)
+        self.table.lock().lock(lock, now, now + LEASE, |other| other.node == lock.node)
     }
 
     /// Releases a lock on this node.
@@ -230,7 +230,7 @@ impl MoveLocks {
         mut nodes: Vec<WorkerId>,
     ) -> Result<Option<Attempt>> {
         let lock_here =
-            || self.table.lock().lock(lock, (self.clock.elapsed(), Duration::MAX), |_| false);
+            || self.table.lock().lock(lock, self.clock.elapsed(), Duration::MAX, |_| false);
         if lock_here() == LockReply::Refused {
             return Ok(None);
         }

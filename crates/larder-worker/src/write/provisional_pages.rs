@@ -137,7 +137,7 @@ impl BodyCacher {
             }
             let waiting = std::mem::take(&mut self.state.lock().waiting);
             for CompletePage { index, bytes, leases } in waiting {
-                provisional.sink.put(content, (index, bytes), leases, &writes);
+                provisional.sink.put(content, index, bytes, leases, &writes);
             }
             writes.wait().await;
         })
@@ -174,7 +174,7 @@ impl BodyCacher {
             used.push(content.id);
         }
         drop(used);
-        self.provisional.sink.put(content, (page.index, page.bytes), page.leases, writes);
+        self.provisional.sink.put(content, page.index, page.bytes, page.leases, writes);
     }
 }
 

@@ -56,7 +56,8 @@ impl Writer {
         publisher: &Arc<ChangePublisher>,
         preconditions: &Arc<PreconditionChecker>,
         write_cache: &Arc<WriteCache>,
-        (sources, locks): (&Arc<CopySources>, &Arc<MoveLocks>),
+        sources: &Arc<CopySources>,
+        locks: &Arc<MoveLocks>,
     ) -> Arc<Self> {
         Arc::new(Self {
             mounts: Arc::clone(&resources.mounts),

@@ -69,11 +69,7 @@ pub(crate) struct SimulatedLink {
 }
 
 impl SimulatedLink {
-    pub(crate) fn new(
-        clock: Clock,
-        first: Duration,
-        (each, all): (Duration, Duration),
-    ) -> Arc<Self> {
+    pub(crate) fn new(clock: Clock, first: Duration, each: Duration, all: Duration) -> Arc<Self> {
         Arc::new(Self {
             clock,
             each,

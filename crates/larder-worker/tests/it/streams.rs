@@ -26,18 +26,19 @@ fn new_fixture(each: Duration, all: Duration) -> (WorkerFixture, Arc<SimulatedLi
     // A load is not split while the queue to the disk is half full. The link's time is simulated
     // and the disk's is not, so the queue must have room for all that a test reads.
     let options = FixtureOptions { fill_queue: 1 << 30, ..FixtureOptions::default() };
-    new_fixture_with(options, Duration::ZERO, (each, all))
+    new_fixture_with(options, Duration::ZERO, each, all)
 }
 
 fn new_fixture_with(
     options: FixtureOptions,
     first: Duration,
-    rates: (Duration, Duration),
+    each: Duration,
+    all: Duration,
 ) -> (WorkerFixture, Arc<SimulatedLink>) {
     let clock = Clock::manual(UnixMillis(1_800_000_000_000));
     let fixture =
         WorkerFixture::new(FixtureOptions { clock: clock.clone(), memory: 1 << 30, ..options });
-    let link = SimulatedLink::new(clock, first, rates);
+    let link = SimulatedLink::new(clock, first, each, all);
     *fixture.store.link.lock().unwrap() = Some(Arc::clone(&link));
     (fixture, link)
 }
@@ -94,7 +95,7 @@ async fn parallel_streams_speed_up_a_slow_store() {
 async fn a_load_leaves_half_of_the_permits_to_other_reads() {
     let options =
         FixtureOptions { rate: Some(1_000_000), permits: 16, ..FixtureOptions::default() };
-    let (fixture, link) = new_fixture_with(options, Duration::ZERO, (CHUNK, Duration::ZERO));
+    let (fixture, link) = new_fixture_with(options, Duration::ZERO, CHUNK, Duration::ZERO);
     read_cold(&fixture, "first", 8).await;
     fixture.put("loaded", &random_bytes(96 << 20, 7));
     fixture.worker.load(LoadRequest::whole(path("loaded"))).await.unwrap();
@@ -114,7 +115,8 @@ async fn short_reads_are_not_split() {
 #[tokio::test]
 async fn fast_high_latency_store_is_not_split() {
     let far = Duration::from_millis(300);
-    let (fixture, _link) = new_fixture_with(FixtureOptions::default(), far, Default::default());
+    let (fixture, _link) =
+        new_fixture_with(FixtureOptions::default(), far, Duration::ZERO, Duration::ZERO);
     for (key, mib) in [("a", 2), ("b", 4), ("c", 16), ("d", 16)] {
         assert_eq!(read_cold(&fixture, key, mib).await.requests, 1, "{key}");
     }
@@ -124,8 +126,8 @@ async fn fast_high_latency_store_is_not_split() {
 #[tokio::test]
 async fn splitting_stops_when_latency_dominates() {
     let options = FixtureOptions::default();
-    let rates = (CHUNK, Duration::ZERO);
-    let (fixture, _link) = new_fixture_with(options, Duration::from_millis(600), rates);
+    let (fixture, _link) =
+        new_fixture_with(options, Duration::from_millis(600), CHUNK, Duration::ZERO);
     for key in ["first", "second", "third"] {
         read_cold(&fixture, key, 48).await;
     }
@@ -139,7 +141,7 @@ async fn reads_are_not_split_with_few_permits() {
     for (permits, requests) in [(1, 1..=1), (2, 1..=1), (3, 1..=1), (4, 2..=9)] {
         let options =
             FixtureOptions { rate: Some(1_000_000), permits, ..FixtureOptions::default() };
-        let (fixture, _link) = new_fixture_with(options, Duration::ZERO, (CHUNK, Duration::ZERO));
+        let (fixture, _link) = new_fixture_with(options, Duration::ZERO, CHUNK, Duration::ZERO);
         read_cold(&fixture, "first", 8).await;
         let cost = read_cold(&fixture, "second", 16).await;
         assert!(requests.contains(&cost.requests), "{permits} permits: {cost:?}");

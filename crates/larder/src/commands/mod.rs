@@ -135,11 +135,11 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
         Command::Ls(options) => block_on(ls::run(&state()?, &options, format)),
         Command::Stat(it) => {
             let stat = async |control| stat::run(control, &it.path, format).await;
-            block_on(run_on_file(&state()?, ("stat", "ls --long"), &it.path, stat))
+            block_on(run_on_file(&state()?, "stat", "ls --long", &it.path, stat))
         }
         Command::Cat(it) => {
             let cat = async |control| cat::run(control, &it).await;
-            block_on(run_on_file(&state()?, ("cat", "ls"), &it.path, cat))
+            block_on(run_on_file(&state()?, "cat", "ls", &it.path, cat))
         }
         Command::Load(options) => block_on(load::run(&state()?, options, format)),
         Command::Sync(options) => block_on(sync::sync(&state()?, &options, format)),
@@ -187,7 +187,7 @@ fn evict(state: &Path, options: &Free, format: Format) -> CliResult {
         return block_on(free::run(state, options, format));
     }
     let free = async |_| free::run(state, options, format).await;
-    block_on(run_on_file(state, ("free", "free --recursive"), &options.path, free))
+    block_on(run_on_file(state, "free", "free --recursive", &options.path, free))
 }
 
 fn remove(state: &Path, options: &Remove, format: Format) -> CliResult {
@@ -195,7 +195,7 @@ fn remove(state: &Path, options: &Remove, format: Format) -> CliResult {
         return block_on(cp::remove(state, options, format));
     }
     let remove = async |_| cp::remove(state, options, format).await;
-    block_on(run_on_file(state, ("rm", "rm --recursive"), &options.path, remove))
+    block_on(run_on_file(state, "rm", "rm --recursive", &options.path, remove))
 }
 
 fn copy(state: &Path, options: &Copy, source: SourceAction, format: Format) -> CliResult {
@@ -207,11 +207,11 @@ fn copy(state: &Path, options: &Copy, source: SourceAction, format: Format) -> C
     if options.recursive {
         return block_on(copy());
     }
-    let names = match source {
+    let (name, instead) = match source {
         SourceAction::Keep => ("cp", "cp --recursive"),
         SourceAction::Remove => ("mv", "mv --recursive"),
     };
-    block_on(run_on_file(state, names, &options.from, async |_| copy().await))
+    block_on(run_on_file(state, name, instead, &options.from, async |_| copy().await))
 }
 
 /// Runs a client command to completion on the current thread.

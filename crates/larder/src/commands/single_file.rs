@@ -15,7 +15,8 @@ use crate::exit::{CliError, CliResult, Exit};
 /// suggest for a directory.
 pub(super) async fn run_on_file(
     state: &Directory,
-    (name, instead): (&str, &str),
+    name: &str,
+    instead: &str,
     path: &str,
     command: impl AsyncFnOnce(ControlClient) -> CliResult,
 ) -> CliResult {

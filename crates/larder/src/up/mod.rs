@@ -289,7 +289,12 @@ async fn open(
     let stores = initial.stores();
     let mounts = stores.iter().map(|store| store.record.clone()).collect();
     let mut rules = rules::from_config(config);
-    rules.extend(key_store.quotas().into_iter().map(Rule::share));
+    rules.extend(
+        key_store
+            .quotas()
+            .into_iter()
+            .map(|(key, (bytes, is_cluster_wide))| Rule::share(key, bytes, is_cluster_wide)),
+    );
     let worker = worker::open(larder_worker::WorkerParts {
         id,
         metadata: state.path("meta"),

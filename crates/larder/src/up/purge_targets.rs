@@ -138,7 +138,10 @@ impl PurgeTarget for PurgeTargets {
     }
 
     fn set_quotas(&self, shares: CacheQuotas) {
-        let rules = shares.into_iter().map(Rule::share).collect();
+        let rules = shares
+            .into_iter()
+            .map(|(key, (bytes, is_cluster_wide))| Rule::share(key, bytes, is_cluster_wide))
+            .collect();
         if let Some(Err(error)) = self.worker.upgrade().map(|it| it.set_shares(rules)) {
             tracing::error!(
                 %error,

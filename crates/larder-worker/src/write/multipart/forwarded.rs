@@ -40,8 +40,11 @@ impl ForwardedUploads {
     /// from `manifest`. Returns the file's version and length if all parts went through this node.
     pub(crate) async fn complete(
         &self,
-        (mount, key, id): (&Mount, &Key, &str),
-        (manifest, expected): (&[(u32, String)], Option<&str>),
+        mount: &Mount,
+        key: &Key,
+        id: &str,
+        manifest: &[(u32, String)],
+        expected: Option<&str>,
         document: &[u8],
     ) -> Option<(Version, u64)> {
         let reported = parse_completion(document)?;
