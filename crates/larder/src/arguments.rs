@@ -3,16 +3,15 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-
-use crate::{
-    config::ConfigSource,
-    help,
-    job_arguments::JobArgs,
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use larder_server::{
+    global_arguments::{ArgSources, GlobalArgs},
     max_delete::MaxDelete,
     override_arguments::Overrides,
-    server_arguments::{StopArgs, Up},
+    server_arguments::Up,
 };
+
+use crate::{help, job_arguments::JobArgs, stop_arguments::StopArgs};
 
 /// A decentralized cache and data access layer for object stores and file systems.
 ///
@@ -25,23 +24,6 @@ pub(crate) struct Arguments {
     pub(crate) everywhere: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// Options accepted by every command.
-#[derive(Debug, Args)]
-pub(crate) struct GlobalArgs {
-    /// Configuration file [default: ~/.config/larder/larder.toml, if it exists].
-    #[arg(long, global = true, value_name = "FILE", env = "LARDER_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
-    /// State directory, or a directory of `larder mount` [default: ~/.local/state/larder].
-    #[arg(long, global = true, value_name = "DIR", env = "LARDER_STATE")]
-    pub(crate) state: Option<PathBuf>,
-    /// Log level (error, warn, info, debug, trace) or filter.
-    #[arg(long, global = true, value_name = "LEVEL", env = "LARDER_LOG")]
-    pub(crate) log: Option<String>,
-    /// Print output as JSON, one value per line.
-    #[arg(long, global = true)]
-    pub(crate) json: bool,
 }
 
 /// The top-level subcommands.
@@ -470,27 +452,5 @@ pub(crate) fn manual() -> clap::Command {
 pub(crate) fn parse(words: Vec<OsString>) -> Result<(Arguments, ArgSources), clap::Error> {
     let matches = help::for_terminal(Arguments::command()).try_get_matches_from(words)?;
     let arguments = Arguments::from_arg_matches(&matches)?;
-    Ok((arguments, ArgSources(matches)))
-}
-
-/// Records whether each argument came from the environment or from the command line.
-#[derive(Debug)]
-pub(crate) struct ArgSources(ArgMatches);
-
-impl ArgSources {
-    /// Returns the source of the argument `id`.
-    pub(crate) fn source_of(&self, id: &str) -> ConfigSource {
-        let mut matches = &self.0;
-        loop {
-            if let Ok(Some(_)) = matches.try_contains_id(id).map(|found| found.then_some(()))
-                && matches.value_source(id) == Some(clap::parser::ValueSource::EnvVariable)
-            {
-                return ConfigSource::Environment;
-            }
-            match matches.subcommand() {
-                Some((_, inner)) => matches = inner,
-                None => return ConfigSource::Flag,
-            }
-        }
-    }
+    Ok((arguments, matches.into()))
 }

@@ -2,8 +2,7 @@
 //! The arguments of `larder doctor`.
 
 use clap::Args;
-
-use crate::override_arguments::Overrides;
+use larder_server::override_arguments::Overrides;
 
 /// Arguments of `larder doctor`.
 #[derive(Debug, Args)]

@@ -10,8 +10,7 @@ use std::{
 
 use larder_control::JobBody;
 use larder_core::ByteSize;
-
-use crate::exit::{CliError, CliResult};
+use larder_server::exit::{CliError, CliResult};
 
 /// Maximum size of a list: half the request limit, because names grow when encoded as JSON.
 const BYTES_MAX: u64 = JobBody::BYTES_MAX as u64 / 2;

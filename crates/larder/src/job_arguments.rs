@@ -11,9 +11,8 @@ use std::{
 use clap::{Args, ValueEnum};
 use larder_control::job::{FileResult, JobOptions, ResultCode, SkipCriterion, TableOptions};
 use larder_core::ByteSize;
+use larder_server::exit::{CliError, CliResult};
 use larder_settings::HumanDuration;
-
-use crate::exit::{CliError, CliResult};
 
 /// Maximum number of include patterns, and of exclude patterns, shown in the job list.
 const PATTERNS_SHOWN: usize = 10;

@@ -1,49 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The `larder` binary: argument parsing, configuration, and one module per command.
+//! The `larder` binary: argument parsing, and one module per command.
 //!
-//! This crate wires the library crates together and leaves all other logic to them. `up` runs the
-//! whole server in this process; the other commands are thin clients of its control socket.
+//! `up` runs [`larder_server`] in this process; most other commands are thin clients of its control
+//! socket.
 
 mod arguments;
-mod bench;
 mod bench_arguments;
 mod cache_arguments;
 mod commands;
-mod config;
-mod credentials;
-mod diagnosis;
 mod doctor_arguments;
-mod effective;
-mod exit;
 mod file_list;
 mod help;
 mod import_arguments;
 mod job_arguments;
 mod key_arguments;
-mod logging;
-mod machine;
-mod max_delete;
 mod mount_arguments;
-mod output;
-mod override_arguments;
 mod paths;
-mod server_arguments;
 mod snapshot_arguments;
 mod standalone;
-mod state;
-mod state_location;
+mod stop_arguments;
 mod table_arguments;
-mod up;
+mod terminal;
 
 use std::{ffi::OsString, process::ExitCode};
 
-use exit::{CliError, CliResult, Exit};
-use standalone::system_mount;
+use larder_server::{
+    exit::{CliError, CliResult, Exit},
+    output,
+};
 
-/// mimalloc uses less memory and time than the system allocator for many short-lived buffers of
-/// mixed sizes.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use standalone::system_mount;
 
 fn main() -> ExitCode {
     let words = Vec::from_iter(std::env::args_os());

@@ -4,8 +4,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-
-use crate::exit::{CliError, CliResult};
+use larder_server::exit::{CliError, CliResult};
 
 /// Mount a store on a directory, or manage a server's mounts.
 ///

@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 39] = [
+const ALLOWED: [(&str, &[&str]); 40] = [
     ("larder-core", &[]),
     ("larder-async-trait", &[]),
     ("larder-atomic-file", &[]),
@@ -129,6 +129,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
         ],
     ),
     ("larder-cluster", &["larder-core", "larder-protocol", "larder-client", "larder-replication"]),
+    ("larder-server", LIBRARIES),
     ("larder", LIBRARIES),
     (DOUBLES, &["larder-core", "larder-ufs"]),
     ("larder-bench", LIBRARIES),
@@ -172,6 +173,7 @@ const LIBRARIES: &[&str] = &[
     "larder-notifications",
     "larder-snapshots",
     "larder-overview",
+    "larder-server",
 ];
 
 /// Extra dev-dependency allowed for front ends: their tests mock the worker, whose interface is in

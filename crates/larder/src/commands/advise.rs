@@ -6,13 +6,13 @@ use std::{path::Path, time::Duration};
 use comfy_table::Table;
 use larder_client::advice::{CapacityAdvice, Evidence, Savings, SizeAdvice};
 use larder_core::ByteSize;
+use larder_server::{exit::CliResult, output::Format};
 use serde::Serialize;
 
 use super::{
     display::{self, table},
     server,
 };
-use crate::{exit::CliResult, output::Format};
 
 /// One worker's advice, as printed by `--json`.
 #[derive(Serialize)]

@@ -5,14 +5,13 @@
 use futures::{Stream, StreamExt};
 use indicatif::{HumanBytes, ProgressBar};
 use larder_core::Clock;
-use serde::Serialize;
-
-use super::display::{self, count};
-
-use crate::{
+use larder_server::{
     exit::{CliError, CliResult, Exit},
     output::{self, BestEffortOutput, Format},
 };
+use serde::Serialize;
+
+use super::display::{self, count};
 
 /// The number of files processed concurrently.
 const CONCURRENCY: usize = 8;

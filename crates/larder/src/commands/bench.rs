@@ -5,18 +5,18 @@ use std::path::Path;
 
 use larder_control::{BenchBody, BenchLine, BenchPlan, BenchRow, ControlClient};
 use larder_core::{ByteSize, Error};
+use larder_server::{
+    bench::throughput,
+    exit::{CliError, CliResult, Exit},
+    output::{self, Format},
+};
 use tokio::signal::ctrl_c;
 
 use super::{
     display::{count, duration, sanitize, table},
     layout::wrap,
 };
-use crate::{
-    bench::throughput,
-    bench_arguments::BenchArgs,
-    exit::{CliError, CliResult, Exit},
-    output::{self, Format},
-};
+use crate::bench_arguments::BenchArgs;
 
 /// The width of an explanation, without its label.
 const TEXT_WIDTH: usize = 88;

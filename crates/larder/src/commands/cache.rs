@@ -6,12 +6,10 @@ use std::path::{Path, absolute};
 use larder_client::message::{CacheChange, CacheRequest, DiskReport};
 use larder_control::{ControlClient, StatusDocument};
 use larder_core::Error;
+use larder_server::{config::Capacity, exit::CliResult, machine::DiskInfo, output::Format};
 
 use super::status;
-use crate::{
-    cache_arguments::CacheCommand, config::Capacity, exit::CliResult, machine::DiskInfo,
-    output::Format,
-};
+use crate::cache_arguments::CacheCommand;
 
 pub(super) async fn run(state: &Path, command: &CacheCommand, format: Format) -> CliResult {
     let control = ControlClient::connect(state).await?;

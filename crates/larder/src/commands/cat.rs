@@ -2,8 +2,9 @@
 //! `larder cat PATH`: streams a file to stdout.
 
 use larder_control::ControlClient;
+use larder_server::{exit::CliResult, output};
 
-use crate::{arguments::Cat, exit::CliResult, output};
+use crate::arguments::Cat;
 
 pub(super) async fn run(control: ControlClient, options: &Cat) -> CliResult {
     let offset = options.offset.to_string();

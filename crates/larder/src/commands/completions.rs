@@ -2,8 +2,9 @@
 //! `larder completions SHELL`.
 
 use clap_complete::Shell;
+use larder_server::{exit::CliResult, output};
 
-use crate::{arguments, exit::CliResult, output};
+use crate::arguments;
 
 pub(super) fn run(shell: Shell) -> CliResult {
     let mut script = Vec::new();

@@ -4,16 +4,17 @@
 use std::path::PathBuf;
 
 use larder_core::{Error, Result};
-use serde::Serialize;
-
-use super::{config_check, config_show, display::count, import_alluxio};
-use crate::{
-    arguments::{ArgSources, ConfigCommand, GlobalArgs},
+use larder_server::{
     config,
     effective::{EffectiveConfig, service_config_file, state_directory, user_config_file},
     exit::CliResult,
+    global_arguments::{ArgSources, GlobalArgs},
     output::{self, Format},
 };
+use serde::Serialize;
+
+use super::{config_check, config_show, display::count, import_alluxio};
+use crate::arguments::ConfigCommand;
 
 pub(super) fn run(
     command: &ConfigCommand,

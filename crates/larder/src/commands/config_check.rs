@@ -10,17 +10,16 @@ use std::{collections::BTreeSet, path::Path};
 use larder_client::rights::ReplicatedKeyStore;
 use larder_core::{ByteSize, ErrorKind, Result};
 use larder_s3::AccessKeys;
-
-use crate::{
-    arguments::ArgSources,
-    config::PathRule,
-    config::{Config, ConfigLayers, ConfigTable},
+use larder_server::{
+    config::{Config, ConfigLayers, ConfigTable, PathRule},
     credentials::add_file,
     effective::{EffectiveConfig, apply, check_ports},
+    global_arguments::ArgSources,
     machine::DiskInfo,
     override_arguments::Overrides,
     up,
 };
+
 use larder_worker::{Rule, counts_against_shares, inherited_settings};
 
 /// A cache size below this is probably missing its unit.

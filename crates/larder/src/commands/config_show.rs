@@ -5,16 +5,16 @@
 use std::time::Duration;
 
 use larder_control::RunningConfig;
-use tokio::time::timeout;
-
-use super::{block_on, server};
-use crate::{
+use larder_server::{
     config::{ConfigSource, EffectiveSetting},
     effective::EffectiveConfig,
     exit::CliResult,
     output::{self, Format},
     up::add_saved_mounts,
 };
+use tokio::time::timeout;
+
+use super::{block_on, server};
 
 /// How long to wait for the server's settings.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(25);

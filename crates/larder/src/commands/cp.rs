@@ -13,6 +13,10 @@ use larder_control::{
     job::{CopySpec as CopyAll, JobKind},
 };
 use larder_core::{ByteSize, Key, Path};
+use larder_server::{
+    exit::{CliError, CliResult},
+    output::{self, Format},
+};
 
 use super::{
     batch::{run_batch, target},
@@ -24,9 +28,7 @@ use super::{
 };
 use crate::{
     arguments::{Copy, Remove},
-    exit::{CliError, CliResult},
     job_arguments::JobArgs,
-    output::{self, Format},
     paths::is_explicitly_local,
 };
 

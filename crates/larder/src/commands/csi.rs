@@ -5,8 +5,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use larder_csi::NodePlugin;
-
-use crate::{
+use larder_server::{
     config::LogFormat,
     exit::CliResult,
     logging,

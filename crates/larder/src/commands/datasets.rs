@@ -9,14 +9,14 @@ use larder_client::{
 };
 use larder_control::{DatasetBody, PathBody, StatusDocument};
 use larder_core::ByteSize;
-use larder_worker::RulePath;
-
-use super::{display, history, server};
-use crate::{
-    cache_arguments::{FreshnessArgs, RulesCommand},
+use larder_server::{
     exit::CliResult,
     output::{self, Format},
 };
+use larder_worker::RulePath;
+
+use super::{display, history, server};
+use crate::cache_arguments::{FreshnessArgs, RulesCommand};
 
 pub(super) async fn fetch(
     state: &Path,

@@ -8,9 +8,8 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use larder_client::message::RuleReport;
 use larder_core::{ByteSize, Freshness, Priority, UnixMillis};
 use larder_protocol::wire::bill::RevalidationCost;
+use larder_server::output::{self, Format};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-
-use crate::output::{self, Format};
 
 /// Creates a progress bar with a byte count and a message. It is drawn only on a terminal.
 pub(super) fn progress_bar(format: Format) -> ProgressBar {

@@ -4,7 +4,7 @@
 
 use std::{io, path::Path};
 
-use crate::{
+use larder_server::{
     exit::{CliError, CliResult},
     machine::OpenDescriptors,
 };

@@ -6,16 +6,16 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use larder_client::dataset::DatasetReport;
 use larder_client::rights::PolicyDecision;
 use larder_core::ByteSize;
+use larder_server::{
+    exit::{CliError, CliResult},
+    output::{self, Format},
+};
 use serde::Serialize;
 
 use super::{datasets, display, server, single_file::has_entries, waiting_requests};
 use larder_control::{ControlError, DatasetBody, ExplainResponse};
 
-use crate::{
-    arguments::Explain,
-    exit::{CliError, CliResult},
-    output::{self, Format},
-};
+use crate::arguments::Explain;
 
 const LISTING_WAIT_MAX: Duration = Duration::from_secs(2);
 

@@ -5,10 +5,9 @@
 use std::path::Path;
 
 use larder_core::ByteSize;
+use larder_server::state::STAGING;
 use larder_staging::{KeptFile, KeptOrigin, list_kept, staging_directories};
 use serde::Serialize;
-
-use crate::state::STAGING;
 
 /// Maximum number of files listed individually in text output.
 pub(super) const NAMED_MAX: usize = 10;

@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use larder_server::exit::CliResult;
+
 use super::server;
-use crate::exit::CliResult;
 
 pub(super) async fn run(state: &Path, path: Option<&str>) -> CliResult {
     Ok(server::post_long_running(state, "/v1/flush", &serde_json::json!({ "path": path })).await?)

@@ -13,14 +13,16 @@ use larder_control::{
     },
 };
 use larder_core::Clock;
+use larder_server::{
+    exit::{CliError, CliResult, Exit},
+    output::{self, BestEffortOutput, Format},
+};
 use serde::Serialize;
 use tokio::signal::ctrl_c;
 
 use super::{display, filter_warnings, locations::resolve_options, server};
 use crate::{
-    exit::{CliError, CliResult, Exit},
     job_arguments::{JobArgs, ReportWriter},
-    output::{self, BestEffortOutput, Format},
     paths::filters,
 };
 

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use larder_client::rights::key_store::ForgottenNode;
+use larder_server::{exit::CliResult, output::Format};
 
 use super::server;
-use crate::{exit::CliResult, output::Format};
 
 pub(super) async fn run(state: &Path, nodes: &[String], format: Format) -> CliResult {
     let body = serde_json::json!({ "nodes": nodes });

@@ -6,13 +6,13 @@ use std::path::Path;
 use larder_client::message::FreeReply;
 use larder_control::{FreeBody, job::JobKind};
 use larder_core::ByteSize;
-
-use super::{display::count, follow::start_detached, server, single_file::is_directory};
-use crate::{
-    arguments::Free,
+use larder_server::{
     exit::{CliError, CliResult, Exit},
     output::{self, Format},
 };
+
+use super::{display::count, follow::start_detached, server, single_file::is_directory};
+use crate::arguments::Free;
 
 pub(super) async fn run(state: &Path, options: &Free, format: Format) -> CliResult {
     let path = options.path.clone();

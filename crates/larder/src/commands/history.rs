@@ -5,15 +5,15 @@ use std::path::Path;
 
 use larder_core::ByteSize;
 use larder_overview::{Overview, TopRow, TrafficStats};
+use larder_server::{
+    exit::{CliError, CliResult},
+    output::{self, Format},
+};
 use larder_settings::HumanDuration;
 
 use super::{
     display::{self, table},
     server,
-};
-use crate::{
-    exit::{CliError, CliResult},
-    output::{self, Format},
 };
 
 const INCOMPLETE: &str = "statistics from some nodes are missing; see `larder status`";

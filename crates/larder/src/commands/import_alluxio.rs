@@ -11,16 +11,16 @@ use std::{
 use larder_alluxio::{Import, Input, OutputFile, Report};
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::Result;
-use serde::Serialize;
-
-use super::display::{count, sanitize};
-use crate::{
+use larder_server::{
     config::{Config, ConfigLayers},
     exit::{CliError, CliResult},
-    import_arguments::ImportAlluxioArgs,
     output::{self, Format},
     up,
 };
+use serde::Serialize;
+
+use super::display::{count, sanitize};
+use crate::import_arguments::ImportAlluxioArgs;
 
 /// The output of `config import-alluxio --json`.
 #[derive(Serialize)]

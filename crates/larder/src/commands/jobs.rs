@@ -9,6 +9,10 @@ use larder_control::{
     job::{JobKind, JobRate, JobReport, JobState},
     job_health::JobOutcome,
 };
+use larder_server::{
+    exit::{CliError, CliResult, Exit},
+    output::{self, Format},
+};
 
 use super::{
     display, filter_warnings,
@@ -17,9 +21,7 @@ use super::{
 };
 use crate::{
     arguments::{JobCommand, Jobs},
-    exit::{CliError, CliResult, Exit},
     job_arguments::{JobArgs, format_flags},
-    output::{self, Format},
 };
 
 pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> CliResult {

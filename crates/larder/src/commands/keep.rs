@@ -4,8 +4,7 @@
 use std::path::Path;
 
 use larder_keeper::{Keeper, Role};
-
-use crate::{
+use larder_server::{
     exit::CliResult,
     machine::{OpenDescriptors, catch_termination, notify_ready},
 };

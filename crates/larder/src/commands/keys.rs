@@ -16,15 +16,15 @@ use larder_core::{ByteSize, Error, Result};
 use larder_overview::Overview;
 use larder_protocol::wire::message::WorkerReport;
 use larder_replication::describe_unconfirmed;
+use larder_server::{
+    credentials::read_single_profile,
+    exit::{CliError, CliResult},
+    output::{self, Format},
+};
 use serde_json::json;
 
 use super::{display, history, server};
-use crate::{
-    credentials::read_single_profile,
-    exit::{CliError, CliResult},
-    key_arguments::{KeyArgs, KeysCommand},
-    output::{self, Format},
-};
+use crate::key_arguments::{KeyArgs, KeysCommand};
 
 const PARTLY_APPLIED: &str =
     "the change was applied, and unreachable nodes will receive it when they are back";

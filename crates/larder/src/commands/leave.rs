@@ -7,12 +7,12 @@ use std::{path::Path, time::Duration};
 use larder_client::message::LeaveReport;
 use larder_control::ControlClient;
 use larder_core::{ByteSize, Clock};
-
-use super::{server, stop};
-use crate::{
+use larder_server::{
     exit::{CliError, CliResult},
     output::{self, BestEffortOutput, Format},
 };
+
+use super::{server, stop};
 
 /// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(500);

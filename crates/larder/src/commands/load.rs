@@ -5,14 +5,13 @@ use std::path::Path;
 
 use larder_control::{ControlClient, ControlError, job::JobKind};
 use larder_core::Error;
-
-use super::follow::JobSubmission;
-use crate::{
-    arguments::Load,
+use larder_server::{
     exit::CliResult,
     output::{self, Format},
-    table_arguments::LoadArgs,
 };
+
+use super::follow::JobSubmission;
+use crate::{arguments::Load, table_arguments::LoadArgs};
 
 /// The remedy for a user who has no access to the control socket.
 const WITH_A_KEY: &str = ", or load a directory with your team's key: curl --aws-sigv4 \

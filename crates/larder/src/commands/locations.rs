@@ -10,13 +10,10 @@ use std::{
 use larder_client::message::ListPage;
 use larder_control::{ControlClient, DirectoryIdentity, job::JobOptions};
 use larder_core::Path;
+use larder_server::exit::{CliError, CliResult, Exit};
 
 use super::{batch::target, server};
-use crate::{
-    exit::{CliError, CliResult, Exit},
-    job_arguments::JobArgs,
-    paths::is_explicitly_local,
-};
+use crate::{job_arguments::JobArgs, paths::is_explicitly_local};
 
 const FILE: &str = "file://";
 

@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use larder_client::lock_report::{ClusterLocks, LockReport};
-
-use super::{display, layout, server};
-use crate::{
+use larder_server::{
     exit::CliResult,
     output::{self, Format},
 };
+
+use super::{display, layout, server};
 
 const HEADER: [&str; 5] = ["STATE", "NODE", "PID", "KIND", "FILE"];
 

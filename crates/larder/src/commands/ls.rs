@@ -6,14 +6,14 @@ use std::path::Path as Directory;
 
 use larder_client::message::ListPage;
 use larder_core::{FileStatus, Path};
-use serde::Serialize;
-
-use super::{display, server, skipped::SkippedBaseline};
-use crate::{
-    arguments::Ls,
+use larder_server::{
     exit::CliResult,
     output::{self, Format},
 };
+use serde::Serialize;
+
+use super::{display, server, skipped::SkippedBaseline};
+use crate::arguments::Ls;
 
 /// One line of `ls --json`.
 #[derive(Serialize)]

@@ -3,11 +3,12 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{
-    arguments,
+use larder_server::{
     exit::{CliError, CliResult},
-    help, output,
+    output,
 };
+
+use crate::{arguments, help};
 
 pub(super) fn markdown() -> CliResult {
     output::data(help::reference(arguments::manual()).as_bytes())

@@ -56,15 +56,19 @@ mod waiting_requests;
 
 use std::path::Path;
 
-use crate::{
-    arguments::{ArgSources, Arguments, Command, Copy, Free, GlobalArgs, Remove},
+use larder_server::{
     effective::{EffectiveConfig, state_directory},
     exit::{CliError, CliResult},
-    mount_arguments::MountRequest,
+    global_arguments::{ArgSources, GlobalArgs},
     output::Format,
-    paths,
     server_arguments::Up,
-    standalone, up,
+    up,
+};
+
+use crate::{
+    arguments::{Arguments, Command, Copy, Free, Remove},
+    mount_arguments::MountRequest,
+    paths, standalone,
 };
 use cp::SourceAction;
 pub(crate) use csi::CsiArgs;

@@ -7,14 +7,14 @@ use larder_control::{MountChangeBody, MountChangeResult, MountListing, MountOper
 use larder_core::{Error, Result};
 use larder_mounts::parse_mount_setting;
 use larder_replication::describe_unconfirmed;
+use larder_server::{
+    exit::{CliError, CliResult},
+    output::{self, Format},
+};
 use serde_json::{Value, json};
 
 use super::{display, server};
-use crate::{
-    exit::{CliError, CliResult},
-    mount_arguments::{MountCommand, MountSettings},
-    output::{self, Format},
-};
+use crate::mount_arguments::{MountCommand, MountSettings};
 
 const ROUTE: &str = "/v1/mounts";
 

@@ -6,16 +6,16 @@ use std::path::Path;
 use larder_client::rights::key_store::{NodeReceipt, PurgeReceipt, PurgeResult};
 use larder_core::ByteSize;
 use larder_replication::describe_unconfirmed;
+use larder_server::{
+    exit::{CliError, CliResult},
+    output::{self, Format},
+};
 
 use super::{
     display::{count, timestamp},
     server,
 };
-use crate::{
-    arguments::Purge,
-    exit::{CliError, CliResult},
-    output::{self, Format},
-};
+use crate::arguments::Purge;
 
 pub(super) async fn run(state: &Path, options: &Purge, format: Format) -> CliResult {
     let path = &options.path;

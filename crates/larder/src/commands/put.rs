@@ -16,6 +16,10 @@ use std::{
 use futures::stream;
 use indicatif::ProgressBar;
 use larder_core::{Clock, Error, ErrorKind, FileStatus, RetryPolicy};
+use larder_server::{
+    exit::{CliError, CliResult, Exit},
+    output::Format,
+};
 use tokio::io::{AsyncReadExt as _, Take};
 
 use super::batch::{run_batch, target};
@@ -29,11 +33,7 @@ use larder_control::{
     socket_path,
 };
 
-use crate::{
-    arguments::Put,
-    exit::{CliError, CliResult, Exit},
-    output::Format,
-};
+use crate::arguments::Put;
 
 /// Maximum number of directory symlinks followed along one path, the same limit as in a `file://`
 /// mount. Without a limit, directories that link to each other would yield practically endless

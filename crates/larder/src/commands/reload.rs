@@ -4,14 +4,14 @@
 use std::path::Path;
 
 use larder_control::ReloadReport;
+use larder_server::{
+    exit::{CliError, CliResult},
+    output::{self, Format},
+};
 
 use super::{
     display::{count, sanitize},
     server,
-};
-use crate::{
-    exit::{CliError, CliResult},
-    output::{self, Format},
 };
 
 pub(super) async fn run(state: &Path, format: Format) -> CliResult {

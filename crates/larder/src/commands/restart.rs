@@ -5,13 +5,13 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use larder_control::{ControlError, MountContinuity, ServerRun};
 use larder_core::{Clock, ErrorKind};
-
-use super::server;
-use crate::{
+use larder_server::{
     exit::{CliError, CliResult, Exit},
     machine::is_alive,
     output::{self, Format},
 };
+
+use super::server;
 
 const ROUTE: &str = "/v1/restart";
 /// The polling interval.

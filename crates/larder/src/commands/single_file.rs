@@ -7,9 +7,9 @@ use std::path::Path as Directory;
 use larder_client::message::{Explanation, ListPage};
 use larder_control::{ControlClient, ControlError};
 use larder_core::Path;
+use larder_server::exit::{CliError, CliResult, Exit};
 
 use super::server;
-use crate::exit::{CliError, CliResult, Exit};
 
 /// Runs `command`, the subcommand `name` on the single file `path`. `instead` is the subcommand to
 /// suggest for a directory.

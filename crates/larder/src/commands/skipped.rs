@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, path::Path as Directory};
 
 use larder_client::message::OmittedReport;
 use larder_core::Path;
+use larder_server::exit::CliResult;
 
 use super::server;
-use crate::exit::CliResult;
 
 /// A mount's counts of skipped entries, taken before a listing starts.
 pub(super) struct SkippedBaseline {

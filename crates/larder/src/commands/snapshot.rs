@@ -8,6 +8,10 @@ use larder_control::{
     job::{CopySpec, JobKind},
 };
 use larder_core::{ByteSize, Error, MountName, SnapshotName, path::SNAPSHOTS};
+use larder_server::{
+    exit::{CliError, CliResult, Exit},
+    output::{self, Format},
+};
 use larder_snapshots::{Finding, RemovalPlan, SnapshotEvent, SnapshotInfo, SnapshotRequest};
 
 use super::{
@@ -16,12 +20,7 @@ use super::{
     locations::LocationKind,
     single_file::is_directory,
 };
-use crate::{
-    exit::{CliError, CliResult, Exit},
-    job_arguments::JobArgs,
-    output::{self, Format},
-    snapshot_arguments::SnapshotCommand,
-};
+use crate::{job_arguments::JobArgs, snapshot_arguments::SnapshotCommand};
 
 /// The flags of `snapshot restore`.
 struct RestoreFlags {

@@ -2,9 +2,9 @@
 //! `larder stat PATH`.
 
 use larder_control::{ControlClient, StatResponse};
+use larder_server::{exit::CliResult, output::Format};
 
 use super::display;
-use crate::{exit::CliResult, output::Format};
 
 pub(super) async fn run(control: ControlClient, path: &str, format: Format) -> CliResult {
     let answer: StatResponse = control.get("/v1/stat", &[("path", path)]).await?;

@@ -9,6 +9,13 @@ use larder_client::waiting::WaitingState;
 use larder_control::{ControlClient, ControlError};
 use larder_core::{Clock, ErrorKind};
 use larder_keeper::KeeperLink;
+use larder_server::{
+    exit::{CliError, CliResult, Exit},
+    machine::is_alive,
+    output,
+    state::{STAGING, StateDirectory, UPLOADS},
+    up,
+};
 use larder_staging::StagingBacklog;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -16,14 +23,7 @@ use super::{
     failed_uploads::{self, shell_quote},
     server,
 };
-use crate::{
-    exit::{CliError, CliResult, Exit},
-    machine::is_alive,
-    output,
-    server_arguments::StopArgs,
-    state::{STAGING, StateDirectory, UPLOADS},
-    up,
-};
+use crate::stop_arguments::StopArgs;
 
 /// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(20);

@@ -4,17 +4,14 @@
 use std::path::Path;
 
 use larder_control::job::{CompareSpec, CopySpec, JobKind};
+use larder_server::{exit::CliResult, output::Format};
 
 use super::{
     cp::no_files_message,
     follow::JobSubmission,
     locations::{JobLocations, LocationKind, resolve_source},
 };
-use crate::{
-    arguments::{Load, Sync, Verify},
-    exit::CliResult,
-    output::Format,
-};
+use crate::arguments::{Load, Sync, Verify};
 
 pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> CliResult {
     let Sync { from, to, delete, max_delete, trust_history, detach, choose } = options;

@@ -4,14 +4,13 @@
 
 use std::{ffi::OsString, os::unix::process::CommandExt, path::Path, process::Command};
 
+use larder_server::exit::{CliError, CliResult, Exit};
+
 use super::{
     block_on,
     stop::{check_nothing_lost, flush},
 };
-use crate::{
-    exit::{CliError, CliResult, Exit},
-    standalone::state_of_mounted,
-};
+use crate::standalone::state_of_mounted;
 
 /// Runs with the `arguments` `DIR [-flnrv] [-t TYPE]`.
 pub(crate) fn run(arguments: &[OsString]) -> CliResult {

@@ -10,8 +10,8 @@ mod reference;
 mod tests;
 
 use clap::{Arg, ArgAction, Command, builder::styling::Style};
+use larder_server::exit::Exit;
 
-use crate::exit::Exit;
 use catalog::{Example, GROUPS, PATH_FORMS};
 pub(crate) use reference::reference;
 

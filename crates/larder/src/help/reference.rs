@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use clap::{Arg, Command};
+use larder_server::exit::Exit;
 
 use super::catalog::{Example, GROUPS, PATH_FORMS};
-use crate::exit::Exit;
 
 const HEAD: &str = "\
 # Commands

@@ -7,9 +7,9 @@ use std::path::Path;
 use larder_control::job::{JobKind, JobOptions};
 use larder_core::MountPoint;
 use larder_jobs::{may_be_full_path, removes_files};
+use larder_server::{machine::larder_mount_point, output};
 
 use super::resolver::{FILE, absolute};
-use crate::{machine::larder_mount_point, output};
 
 /// Returns whether [`resolve_patterns`] needs the server's mount point.
 pub(crate) fn needs_mount_point(options: &JobOptions, work: &JobKind) -> bool {

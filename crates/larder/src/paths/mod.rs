@@ -11,11 +11,11 @@ mod resolver;
 
 use larder_control::StatusDocument;
 use larder_core::{MountName, SnapshotName};
+use larder_server::exit::CliResult;
 
 use crate::{
     arguments::{Command, Copy, Explain, Free, Load, PathArg, Purge, Sync, Verify},
     cache_arguments::RulesCommand::{Remove, Set},
-    exit::CliResult,
     job_arguments::JobArgs,
     snapshot_arguments::SnapshotCommand,
     table_arguments::LoadArgs,

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 
 use larder_control::StatusDocument;
 use larder_core::{MountName, MountPoint, SnapshotName, StoreKind};
+use larder_server::exit::{CliError, CliResult};
 use larder_ufs::location::redact_credentials;
-
-use crate::exit::{CliError, CliResult};
 
 /// What the running server exposes.
 #[derive(Debug)]
@@ -86,7 +85,7 @@ fn join(mount: &str, key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::exit::Exit;
+    use larder_server::exit::Exit;
 
     #[test]
     fn a_uri_resolves_only_if_it_has_one_meaning() {

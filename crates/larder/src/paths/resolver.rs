@@ -10,13 +10,13 @@ use std::{
 };
 
 use larder_control::StatusDocument;
-
-use super::namespace::Namespace;
-use crate::{
+use larder_server::{
     exit::{CliError, CliResult},
     machine::larder_mount_point,
     output,
 };
+
+use super::namespace::Namespace;
 
 pub(super) const FILE: &str = "file://";
 

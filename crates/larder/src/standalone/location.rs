@@ -11,15 +11,15 @@ use std::{
 
 use larder_control::socket_path;
 use larder_core::{FileId, MountName, Result};
-
-use crate::{
-    arguments::{ArgSources, Command, GlobalArgs},
+use larder_server::{
     effective::EffectiveConfig,
     exit::{CliError, CliResult, Exit},
+    global_arguments::{ArgSources, GlobalArgs},
     machine::{is_in_user_namespace, larder_mount_point},
-    paths,
     state_location::MachineDirectory,
 };
+
+use crate::{arguments::Command, paths};
 
 /// Holds the state directories of root's mounts. At boot, root has no `HOME`.
 const SYSTEM_MOUNTS: &str = "/var/lib/larder-mounts";

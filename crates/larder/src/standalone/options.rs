@@ -7,9 +7,8 @@ use std::path::{self, PathBuf};
 
 use larder_core::{Error, Result};
 use larder_mounts::parse_mount_setting;
+use larder_server::config::Config;
 use larder_settings::nearest;
-
-use crate::config::Config;
 
 /// Options that mount(8) or systemd act on, that are always in effect, or that only lift a
 /// restriction or tune what Larder does not do.

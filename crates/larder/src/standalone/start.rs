@@ -10,6 +10,14 @@ use std::{
 
 use larder_control::{ControlClient, ServerRun};
 use larder_core::{Clock, Result};
+use larder_server::{
+    config::{ConfigLayers, ConfigSource},
+    exit::{CliError, CliResult, Exit},
+    global_arguments::{ArgSources, GlobalArgs},
+    output,
+    state::lock_holder,
+    up::detach::{self, Echo},
+};
 use larder_ufs::location::redact_credentials;
 use tokio::time::timeout;
 
@@ -18,15 +26,7 @@ use super::{
     options::{MountOptions, UnknownOptions},
     system_mount,
 };
-use crate::{
-    arguments::{ArgSources, GlobalArgs},
-    config::{ConfigLayers, ConfigSource},
-    exit::{CliError, CliResult, Exit},
-    mount_arguments::StandaloneArgs,
-    output,
-    state::lock_holder,
-    up::detach::{self, Echo},
-};
+use crate::mount_arguments::StandaloneArgs;
 
 /// mount(8) runs its helpers without a `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -13,7 +13,7 @@ use std::{
     process::{Command, ExitCode, Stdio},
 };
 
-use crate::exit::Exit;
+use larder_server::exit::Exit;
 
 const MOUNT: &str = "mount.larder";
 const UNMOUNT: &str = "umount.larder";

@@ -5,9 +5,7 @@ use std::path::Path;
 
 use larder_control::{Check, Verdict};
 use larder_mounts::probe;
-
-use super::store_context;
-use crate::{
+use larder_server::{
     config::Config,
     diagnosis::{
         disks, fuse,
@@ -17,6 +15,8 @@ use crate::{
     effective::EffectiveConfig,
     up::{add_saved_mounts, check, open_stores, probe_preconditions},
 };
+
+use super::store_context;
 
 pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {
     let saved = add_saved_mounts(&mut effective);

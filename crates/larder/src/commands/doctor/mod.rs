@@ -14,17 +14,17 @@ use std::path::Path;
 
 use larder_control::{Check, ControlClient, ControlError, Verdict};
 use larder_core::{Clock, MemoryBudget, Metrics};
-use larder_ufs::mount::StoreContext;
-
-use super::{display::sanitize, failed_uploads};
-use crate::{
-    arguments::{ArgSources, GlobalArgs},
-    doctor_arguments::DoctorArgs,
+use larder_server::{
     effective::{EffectiveConfig, state_directory},
     exit::{CliError, CliResult, Exit},
+    global_arguments::{ArgSources, GlobalArgs},
     output::Format,
     state::STORES,
 };
+use larder_ufs::mount::StoreContext;
+
+use super::{display::sanitize, failed_uploads};
+use crate::doctor_arguments::DoctorArgs;
 
 /// Lets the uploads of a test be buffered, as those of a server are.
 const UPLOAD_MEMORY: u64 = 64 << 20;

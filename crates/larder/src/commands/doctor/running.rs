@@ -11,18 +11,18 @@ use std::{
 
 use larder_control::{Check, ControlClient, ControlError, Diagnosis, StatusDocument, Verdict};
 use larder_core::{ByteSize, Result};
-use larder_ufs::location::canonical;
-use tokio::time::timeout;
-
-use super::{before_start, store_context};
-use crate::{
-    commands::{display::count, server, status::problems_of},
+use larder_server::{
     config::Config,
     diagnosis::{disks, fuse, host, stores},
     effective::EffectiveConfig,
     exit::CliError,
     override_arguments::Overrides,
 };
+use larder_ufs::location::canonical;
+use tokio::time::timeout;
+
+use super::{before_start, store_context};
+use crate::commands::{display::count, server, status::problems_of};
 
 /// How long the server may take to report its status.
 const STATUS_WAIT_MAX: Duration = Duration::from_secs(15);

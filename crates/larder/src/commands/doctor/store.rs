@@ -6,14 +6,14 @@ use std::path::Path;
 
 use larder_control::{Check, ControlClient, ControlError};
 use larder_core::Result;
-
-use super::store_context;
-use crate::{
+use larder_server::{
     diagnosis::stores::compatibility,
     effective::EffectiveConfig,
     exit::CliResult,
     up::{add_saved_mounts, check, open_stores},
 };
+
+use super::store_context;
 
 pub(super) async fn checks(
     mount: &str,

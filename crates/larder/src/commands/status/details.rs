@@ -7,15 +7,12 @@ use comfy_table::Table;
 use larder_client::message::{DiskReport, NodeReport, ScrubReport, WorkerReport};
 use larder_control::StatusDocument;
 use larder_core::{ByteSize, Clock};
+use larder_server::{exit::CliResult, output};
 
-use crate::{
-    commands::{
-        display::{self, table},
-        failed_uploads::{self, FailedUpload},
-        pending_uploads, waiting_requests,
-    },
-    exit::CliResult,
-    output,
+use crate::commands::{
+    display::{self, table},
+    failed_uploads::{self, FailedUpload},
+    pending_uploads, waiting_requests,
 };
 
 pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> CliResult {

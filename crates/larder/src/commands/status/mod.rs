@@ -10,13 +10,14 @@ mod summary;
 use std::path::Path;
 
 use larder_control::{ControlClient, ControlError, StatusDocument};
+use larder_server::{
+    exit::CliResult,
+    output::{self, Format},
+};
 use serde::Serialize;
 
 use super::failed_uploads::{self, FailedUpload};
-use crate::{
-    exit::CliResult,
-    output::{self, Format, Terminal},
-};
+use crate::terminal::Terminal;
 pub(super) use details::disks;
 use problems::Problems;
 pub(super) use problems::problems_of;

@@ -10,7 +10,7 @@ use larder_overview::health;
 
 use crate::{
     commands::{display, layout},
-    output::Terminal,
+    terminal::Terminal,
 };
 
 /// The width of the severity column: the length of `warning: `.

@@ -16,7 +16,7 @@ use crate::{
         display::{self, count},
         layout, waiting_requests,
     },
-    output::Terminal,
+    terminal::Terminal,
 };
 
 /// A screen of 24 lines, less one for the prompt.

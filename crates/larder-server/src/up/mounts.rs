@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Connects `larder-mounts` to the configuration and to the control API.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use larder_cluster::ClusterKey;
+use larder_control::{MountChangeBody, MountChangeResult, MountListing, MountOrigin};
+use larder_core::{MountName, Result};
+use larder_http::MountControl;
+use larder_mounts::{Definition, InitialMounts, MountRegistry, NodeSettings, OwnLocations};
+use larder_ufs::mount::StoreContext;
+use larder_worker::OpenedMount;
+
+use crate::{
+    config::{Config, ConfigSource, ConfigTable},
+    effective::{EffectiveConfig, state_of},
+    state::UPLOAD_JOURNAL,
+};
+
+/// The control API's access to the registry.
+pub(super) struct MountCommands(pub(super) Arc<MountRegistry>);
+
+impl MountControl for MountCommands {
+    fn list(&self) -> Vec<MountListing> {
+        self.0.list()
+    }
+
+    fn change(&self, change: MountChangeBody) -> BoxFuture<'static, Result<MountChangeResult>> {
+        Arc::clone(&self.0).change(change)
+    }
+}
+
+/// Opens the configured and the saved mounts.
+pub(super) fn open(effective: &EffectiveConfig, seams: &StoreContext) -> Result<InitialMounts> {
+    let EffectiveConfig { config, state, .. } = effective;
+    let node = NodeSettings {
+        state: state.clone(),
+        upload_journal: state.join(UPLOAD_JOURNAL),
+        own: own_locations(config),
+        via: via(config),
+        is_clustered: config.cluster.listen.is_some(),
+    };
+    InitialMounts::open(node, configured(effective), seams.clone())
+}
+
+/// Returns the mounts of the configuration file and the flags.
+pub(super) fn configured(effective: &EffectiveConfig) -> Vec<Definition> {
+    let origin = |table: &ConfigTable| match table.source_of("uri") {
+        Some(ConfigSource::Flag) => MountOrigin::Flag,
+        Some(ConfigSource::Environment) => MountOrigin::Environment,
+        _ => MountOrigin::File,
+    };
+    let tables = effective.layers.tables_of("mount").iter();
+    let all = tables.map(|it| Definition::parse(it.explicit(), origin(it)));
+    all.map(|it| it.expect("`Config` has parsed the same tables")).collect()
+}
+
+/// Adds the adopted mounts and those that `larder mount` defines to a configuration, unless it
+/// overrides them.
+///
+/// Fails with `Invalid` if a saved mount is invalid.
+pub fn add_saved_mounts(effective: &mut EffectiveConfig) -> Result<()> {
+    let EffectiveConfig { config, layers, state, .. } = effective;
+    let adopts = config.mount.is_empty() && config.cluster.listen.is_some();
+    let adopted = larder_mounts::adopted_mounts(state).filter(|_| adopts).unwrap_or_default();
+    let commands = larder_mounts::command_mounts(state);
+    for (mounts, source) in [(adopted, ConfigSource::Cluster), (commands, ConfigSource::Command)] {
+        for (name, values) in mounts {
+            if !layers.has_mount(&name) {
+                layers.adopt_mount(&values, source)?;
+            }
+        }
+    }
+    *config = Config::from_layers(layers)?;
+    Ok(())
+}
+
+/// Returns whether a setting may refer to the mount `name`, although `config` does not define it:
+/// the node gets all its mounts at run time, or `larder mount` has ever defined `name`.
+pub(super) fn may_exist(config: &Config, name: &MountName) -> bool {
+    config.mount.is_empty()
+        || state_of(config).is_ok_and(|state| larder_mounts::was_ever_added(&state, name))
+}
+
+/// Opens the store of every configured mount.
+pub fn open_stores(config: &Config, seams: &StoreContext) -> Result<Vec<OpenedMount>> {
+    larder_mounts::open_stores(&config.mount, &via(config), seams)
+}
+
+pub(super) fn own_locations(config: &Config) -> OwnLocations {
+    let caches = config.cache.iter().map(|cache| &cache.path);
+    OwnLocations {
+        mountpoint: config.fuse.mountpoint.clone(),
+        directories: config.general.state.iter().chain(caches).cloned().collect(),
+        s3_listener: config.s3.listen.0,
+    }
+}
+
+/// Returns the name that identifies this cluster in requests to stores, derived from the cluster
+/// key.
+pub(super) fn via(config: &Config) -> Option<String> {
+    let key = ClusterKey::read(config.cluster.key_file.as_ref()?).ok()?;
+    Some(hex::encode(&key.derive("via")[..8]))
+}
