@@ -143,8 +143,11 @@ impl Drop for StateGuard<'_> {
         let DraftState { name_claim, path, target, phase, .. } = &mut **state;
         name_claim
             .take_if(|it| it.path != *path || target.stored().is_some() || !phase.is_linked());
-        draft.leave_queue_if_done(state);
-        if *is_changed && state.slot.is_some() {
+        if !*is_changed {
+            return;
+        }
+        draft.update_entries(state);
+        if state.slot.is_some() {
             let encode = |out: &mut Vec<u8>| draft.snapshot(state).encode(out);
             let slot = draft.staging.journal.put(RecordKind::Draft, draft.id, 0, encode);
             state.slot = Some(slot);

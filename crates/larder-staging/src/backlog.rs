@@ -18,8 +18,8 @@ use parking_lot::RwLock;
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
 use crate::{
-    drafts::Drafts, kept::list_kept, key_directories::staging_directories, staging::records_in,
-    write_back::left_names,
+    drafts::Drafts, kept::list_kept, key_directories::staging_directories, queue::left_names,
+    staging::records_in,
 };
 
 /// Timeout for scanning the disk.

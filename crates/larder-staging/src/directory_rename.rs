@@ -26,7 +26,7 @@ use crate::{
     Cancellation,
     journal::{DirectoryRename, RenameJournal},
     lineage::{Lineage, Succession},
-    save::BACKGROUND_BACKOFF,
+    queue::BACKGROUND_BACKOFF,
     staging::Staging,
 };
 

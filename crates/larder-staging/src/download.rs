@@ -31,7 +31,7 @@ impl Draft {
         if matches!(self.source(), DataSource::Stored(_)) {
             return self.stage(length, cancellation).await;
         }
-        if self.is_queued() {
+        if self.is_acknowledged() {
             return self.wait_for_upload().await;
         }
         if !self.lock().sending.is_empty() {

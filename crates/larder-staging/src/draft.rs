@@ -25,13 +25,13 @@ use crate::{
     mount_journal::Slot,
     phase::{Event, Phase},
     progress::UploadProgress,
+    queue::DraftEntries,
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging},
     stat::StatFields,
     streaming::{LastWrite, Streaming},
     upload_target::{Creation, NewName, TargetEvent, UploadTarget},
-    write_back::QueuedClose,
     writer::user_of,
 };
 
@@ -143,9 +143,7 @@ pub(crate) struct DraftState {
     pub(crate) user: Option<u32>,
     pub(crate) opens: u32,
     pub(crate) writers: u32,
-    pub(crate) is_saving_in_background: bool,
-    /// Its entries in the upload queue; see [`crate::write_back`].
-    pub(crate) queued: Vec<QueuedClose>,
+    pub(crate) entries: DraftEntries,
     /// The draft's record in the mount journal; `None` until it is in the table of drafts.
     pub(crate) slot: Option<Slot>,
 }
@@ -232,8 +230,7 @@ impl Draft {
             user: None,
             opens: 0,
             writers: 0,
-            is_saving_in_background: false,
-            queued: Vec::new(),
+            entries: DraftEntries::default(),
             slot: None,
         };
         Self {
@@ -383,22 +380,6 @@ impl Draft {
             state.refusal = None;
         }
         state.writers == 0 && (state.opens == 0 || access == OpenMode::Write || !state.is_saved())
-    }
-
-    /// Returns whether the draft has unsaved changes, and is queued or has no writer.
-    pub(crate) fn is_closed_unsaved(&self) -> bool {
-        let state = self.lock();
-        (state.writers == 0 || state.is_queued()) && !state.is_saved()
-    }
-
-    /// Marks a background save as running. Returns `false` if one is already running.
-    pub(crate) fn begin_background_save(&self) -> bool {
-        !std::mem::replace(&mut self.lock().is_saving_in_background, true)
-    }
-
-    /// Releases the claim on the background save.
-    pub(crate) fn end_background_save(&self) {
-        self.lock().is_saving_in_background = false;
     }
 
     /// Ends a draft that is no longer needed: deletes its staged data and rejects further opens.

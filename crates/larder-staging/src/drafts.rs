@@ -37,9 +37,9 @@ impl Drafts {
             && crate::staging::records_in(&self.staging.directory).next().is_none()
     }
 
-    /// Returns whether any change has been queued since this process began, or was before.
-    pub fn has_used_queues(&self) -> bool {
-        !self.staging.queues.is_unused()
+    /// Returns whether a store lacks a change that has been acknowledged.
+    pub fn has_acknowledged_changes(&self) -> bool {
+        !self.staging.queues.with_acknowledged_changes().is_empty()
     }
 
     /// Creates an empty table.

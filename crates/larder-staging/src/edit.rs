@@ -54,7 +54,7 @@ impl Draft {
         if let Err(error) = written {
             // Discard any partial write beyond the end of the file.
             let _ = staged.set_length(state.stat.length);
-            let has_room = !state.is_queued() && state.make_room(&staged, &error);
+            let has_room = !state.is_acknowledged() && state.make_room(&staged, &error);
             return if has_room { Ok(None) } else { Err(error) };
         }
         if is_append {
@@ -226,7 +226,7 @@ impl Draft {
         staged.check_not_dropped(&range)?;
         let staged = Arc::clone(staged);
         self.record_change(state);
-        let becomes_partial = state.phase.is_linked() && !state.is_queued();
+        let becomes_partial = state.phase.is_linked() && !state.is_acknowledged();
         if becomes_partial && state.recorded != Some(Completeness::Part) {
             staged.put_record(&self.record(state, Completeness::Part))?;
             state.recorded = Some(Completeness::Part);

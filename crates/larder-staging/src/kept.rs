@@ -18,8 +18,8 @@ use larder_core::{Path, Result};
 
 use crate::{
     kept_note::{KEPT, KeptNote, KeptOrigin, NOTE},
+    queue::LOSS,
     staging::{StagedFile, Staging, read_record, remove, remove_data},
-    write_back::LOSS,
 };
 
 /// A written file that was kept aside and will not be uploaded.

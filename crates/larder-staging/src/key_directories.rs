@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{kept_note::NOTE, write_back::LOSS};
+use crate::{kept_note::NOTE, queue::LOSS};
 
 /// The directory that holds them, in the main staging directory.
 const KEYS: &str = "keys";

@@ -33,7 +33,8 @@ impl Draft {
         let has_data = state.phase.is_linked() && !state.bytes.are_saved();
         let is_edit = state.target.stored().is_some() && !state.replaces_any_version();
         // The check of `Absent` would cost each queued file a second request.
-        let absent = if state.is_queued() { Precondition::Unique } else { Precondition::Absent };
+        let absent =
+            if state.is_acknowledged() { Precondition::Unique } else { Precondition::Absent };
         ((state.is_delayed() || is_edit) && has_data && state.target.may_replace())
             .then(|| state.target.base().cloned().map_or(absent, Precondition::Matches))
     }
@@ -66,7 +67,8 @@ impl Draft {
     pub fn expects_conflict(&self) -> bool {
         let state = self.lock();
         let noticed = state.edits.removed.max(state.edits.shared);
-        !state.is_queued() && (noticed >= Some(state.bytes.saved) || state.edits.is_base_replaced)
+        !state.is_acknowledged()
+            && (noticed >= Some(state.bytes.saved) || state.edits.is_base_replaced)
     }
 
     /// Makes the next uploads of a truncated draft conditional, if another mount has edited its
@@ -119,7 +121,7 @@ impl Draft {
     /// Fails with `Stale` if another client has changed the file. The draft is then abandoned.
     pub async fn check_not_superseded(&self) -> Result<()> {
         self.check_not_cancelled()?;
-        let has_waited = self.is_queued() && !self.has_fresh_permit();
+        let has_waited = self.is_acknowledged() && !self.has_fresh_permit();
         let is_due = {
             let state = self.lock();
             let is_in_doubt = state.target.is_in_doubt()
@@ -235,7 +237,7 @@ impl Draft {
         // A queued file may have grown since an upload that its record does not know of.
         let may_be_start = {
             let state = self.lock();
-            state.is_queued()
+            state.is_acknowledged()
                 && state.target.is_in_doubt()
                 && (1..now.length).contains(&status.length)
         };
@@ -298,7 +300,7 @@ impl DraftState {
 
     /// Returns whether the next upload is late, or comes from the upload queue.
     fn is_delayed(&self) -> bool {
-        self.target.is_late() || self.is_queued()
+        self.target.is_late() || self.is_acknowledged()
     }
 
     /// Returns whether the last close wins, so that the next upload needs no precondition.

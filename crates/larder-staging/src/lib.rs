@@ -31,7 +31,7 @@
 //! `merge` the `change_set` that it has not saved yet.
 //! `metadata_limit` leaves such records out where they don't fit. A `metadata_change` that fails is
 //! undone.
-//! With `write_back`, a close only queues its draft.
+//! Every change takes its turn in the `queue` of its mount.
 //!
 //! A mount can outlive its process. [`mount_journal`] holds the state that the next process needs,
 //! and `adoption` records and restores drafts in it.
@@ -66,8 +66,8 @@ mod own_upload;
 mod phase;
 mod progress;
 mod purge;
+mod queue;
 mod rebase;
-
 mod recover;
 mod refusal;
 mod rewrite;
@@ -79,7 +79,6 @@ mod summary;
 mod unchanged;
 mod upload;
 mod upload_target;
-mod write_back;
 mod writer;
 
 pub use backlog::StagingBacklog;
@@ -98,6 +97,9 @@ pub use key_directories::{
 pub use lineage::{Lineage, Succession};
 pub use metadata_change::EarlierMetadata;
 pub use own_upload::has_same_content;
+pub use queue::{
+    NameChange, Order, Sender, TurnKind, is_marker, is_marker_by_name, is_table_commit,
+};
 pub use recover::Recovery;
 pub use refusal::WriteRefusal;
 pub use save::UploadKind;
@@ -107,4 +109,3 @@ pub use streaming::RestoredTime;
 pub use summary::{DraftStage, DraftSummary};
 pub use upload::Uploaded;
 pub use upload_target::{Creation, NewName};
-pub use write_back::{NameChange, UploadTurn, is_marker, is_marker_by_name, is_table_commit};

@@ -1,21 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tracks the upload progress of a draft: since when it has been unsaved, and what blocks its
-//! upload. A barrier follows that progress for a draft that is not queued.
+//! upload.
 
 use std::time::{Duration, SystemTime};
 
-use larder_core::{Error, Result, TransferProgress, UnixMillis};
+use larder_core::{Error, TransferProgress, UnixMillis};
 
 use larder_client::waiting::{WaitingFile, WaitingState};
 
 use crate::draft::{Draft, DraftState};
-
-/// How often a barrier checks a draft outside the upload queue.
-const BARRIER_POLL: Duration = Duration::from_millis(20);
-/// How long a barrier waits for such a draft while nothing of it is being sent.
-const BARRIER_STALL_MAX: Duration = Duration::from_secs(600);
-/// How long it waits for the kernel to release the draft's last writer, after a failed `close`.
-const RELEASE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The upload state of a draft, for status reports.
 #[derive(Debug)]
@@ -30,16 +23,6 @@ pub(crate) struct UploadProgress {
     last_error: Option<String>,
     /// The time of the next attempt; `None` if there is no retry until the file changes.
     next_attempt: Option<UnixMillis>,
-    /// Whether a barrier waits for another attempt.
-    retry: RetryDemand,
-}
-
-/// The attempt that a barrier has asked for, to save a draft outside the upload queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RetryDemand {
-    None,
-    Demanded,
-    Running,
 }
 
 impl UploadProgress {
@@ -50,7 +33,6 @@ impl UploadProgress {
             transfer: TransferProgress::default(),
             last_error: None,
             next_attempt: Some(UnixMillis(0)),
-            retry: RetryDemand::None,
         }
     }
 
@@ -61,76 +43,14 @@ impl UploadProgress {
 }
 
 impl Draft {
-    /// Records a failed upload that will be retried after `wait`.
-    pub(crate) fn record_failure(&self, error: &Error, wait: Duration) {
-        self.record_error(error, Some(UnixMillis::from_system_time(self.staging.now() + wait)));
-    }
-
-    /// Records a failed upload that is not retried until the file changes.
-    pub(crate) fn record_permanent_failure(&self, error: &Error) {
-        self.record_error(error, None);
-    }
-
-    fn record_error(&self, error: &Error, next_attempt: Option<UnixMillis>) {
+    /// Records a failed upload that is retried after `wait`, or else when the file changes.
+    pub(crate) fn record_failure(&self, error: &Error, wait: Option<Duration>) {
+        let now = self.staging.now();
         let mut state = self.lock();
         state.progress.last_error = Some(error.to_string());
-        state.progress.next_attempt = next_attempt;
+        state.progress.next_attempt = wait.map(|it| UnixMillis::from_system_time(now + it));
         if state.is_stranded() {
             self.staging.announce_stranded();
-        }
-    }
-
-    /// Waits until the store has a draft that was closed or synced, and is not queued. If its
-    /// upload has failed before, it is tried again at once.
-    ///
-    /// Fails with `Unavailable` if that attempt fails too, or a writer keeps it from being made.
-    pub(crate) async fn wait_until_saved(&self) -> Result<()> {
-        let clock = self.staging.filesystem.clock();
-        let mut has_demanded = false;
-        let mut last_sending = clock.elapsed();
-        loop {
-            {
-                let mut state = self.lock();
-                if !state.is_overdue_or_closed() {
-                    return Ok(());
-                }
-                if state.progress.upload_length.is_some() {
-                    last_sending = clock.elapsed();
-                }
-                let is_idle = state.progress.retry == RetryDemand::None;
-                let has_failed = has_demanded && is_idle && state.progress.is_refused();
-                let is_stalled = last_sending + BARRIER_STALL_MAX < clock.elapsed();
-                let is_held =
-                    state.writers > 0 && last_sending + RELEASE_WAIT_MAX < clock.elapsed();
-                if has_failed || is_stalled || is_held {
-                    return Err(state.not_saved());
-                }
-                if is_idle {
-                    state.progress.retry = RetryDemand::Demanded;
-                    self.upload_advanced.notify_waiters();
-                }
-            }
-            has_demanded = true;
-            clock.sleep(BARRIER_POLL).await;
-        }
-    }
-
-    /// Waits, after a failed attempt, until a barrier asks for another.
-    pub(crate) async fn wait_for_retry_demand(&self) {
-        loop {
-            let woken = self.upload_advanced.notified();
-            {
-                let mut state = self.lock();
-                match state.progress.retry {
-                    RetryDemand::Demanded => {
-                        state.progress.retry = RetryDemand::Running;
-                        return;
-                    }
-                    RetryDemand::Running => state.progress.retry = RetryDemand::None,
-                    RetryDemand::None => {}
-                }
-            }
-            woken.await;
         }
     }
 
@@ -170,24 +90,6 @@ impl Draft {
 }
 
 impl DraftState {
-    /// Returns whether the draft should be in the store by now, and no upload queue has it.
-    pub(crate) fn is_overdue_or_closed(&self) -> bool {
-        !self.is_saved() && !self.is_queued() && (self.writers == 0 || self.target.is_late())
-    }
-
-    /// Returns whether that is so because an upload has failed, or was cut off by a restart.
-    pub(crate) fn is_stranded(&self) -> bool {
-        self.is_overdue_or_closed() && (self.target.is_late() || self.progress.is_refused())
-    }
-
-    fn not_saved(&self) -> Error {
-        let cause = self.progress.last_error.as_deref().unwrap_or("its upload has not begun");
-        Error::unavailable(format!(
-            "{} has not reached the store: {cause}; `larder status --verbose` has the remedy",
-            self.path
-        ))
-    }
-
     /// Returns the number of bytes that the upload in progress has sent.
     fn sent_bytes(&self) -> Option<u64> {
         let length = self.progress.upload_length?;

@@ -12,8 +12,8 @@ use crate::{
     backlog::StagingArea,
     journal::renames_in,
     kept::{list_kept, sweep_kept_in},
+    queue::{Losses, left_names},
     staging::{failed, label_of, labelled_in, records_in, remove},
-    write_back::{Losses, left_names},
 };
 
 impl StagingBacklog {

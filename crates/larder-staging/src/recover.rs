@@ -1,43 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Crash recovery for the uploads and renames that a previous process left unfinished.
 //!
-//! A file that was closed or synced is uploaded if the store still has the version that it
-//! replaces. All other files are kept aside, because a partial file could overwrite a complete one.
-//! The exception is the drafts of an adopted mount that programs have open: they simply continue.
-//! A file that was queued takes its place in the queue again, and its upload checks the store.
+//! A file that was closed or synced enters the queue again, at its recorded place if it has one.
+//! Like any late upload, it replaces only the version that it was based on. All other files are
+//! kept aside, because a partial file could overwrite a complete one. The exception is the drafts
+//! of an adopted mount that programs have open: they simply continue.
 
-use std::{
-    collections::HashSet,
-    path::PathBuf,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{collections::HashSet, path::PathBuf, sync::Arc, time::SystemTime};
 
 use larder_client::Caller;
-use larder_core::{Path, PosixMetadata, Result, TaskKind, Version};
+use larder_core::{Path, PosixMetadata, Result, Version};
 
 use crate::{
     change_set::ChangeSet,
     draft::{DataSource, Draft},
     drafts::Drafts,
     journal::{DirectoryRename, RenameJournal},
+    queue::{Sender, adopt_synced_queue},
     staging::{Completeness, DraftRecord, StagedFile, Staging, failed, label_of},
     stat::StatFields,
     upload::RELOCATED,
     upload_target::{TargetEvent, UploadTarget},
-    write_back::adopt_synced_queue,
 };
-
-/// Delay before recovery retries a file, if the store was unreachable or a program had the file
-/// open.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The recovery work that needs access to the stores.
 #[derive(Debug)]
 pub struct Recovery {
     unfinished: Vec<(RenameJournal, DirectoryRename)>,
-    /// Complete files, which are already visible as drafts.
-    complete: Vec<RecoveredFile>,
+    overdue: Vec<OverdueFile>,
     aside: Vec<FileKeptAside>,
 }
 
@@ -51,23 +41,19 @@ struct FileKeptAside {
     path: Path,
 }
 
-#[derive(Debug, Clone)]
-struct RecoveredFile {
+/// A complete file whose close was not acknowledged. It is already visible as a draft.
+#[derive(Debug)]
+struct OverdueFile {
     draft: Arc<Draft>,
-    staged: Arc<StagedFile>,
-    /// Whether the draft was restored from the mount journal, so that the kernel knows it.
-    is_adopted: bool,
+    /// Holds its upload back until the interrupted directory renames have ended.
+    sender: Sender,
 }
 
-/// What to do with a complete recovered file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RecoveryAction {
-    /// Upload it, unless it has been saved already.
-    Upload,
-    /// Do not upload: the file was kept aside, or the store already has the same data.
-    Detached,
-    /// Retry later, because the store is unreachable or a program has the file open.
-    Retry,
+impl OverdueFile {
+    fn of(draft: &Arc<Draft>) -> Option<Self> {
+        let sender = if draft.is_acknowledged() { None } else { draft.sender() }?;
+        Some(Self { draft: Arc::clone(draft), sender })
+    }
 }
 
 impl Drafts {
@@ -93,15 +79,13 @@ impl Drafts {
         for draft in restored {
             let DataSource::Staged(staged) = draft.source() else { continue };
             adopted.insert(staged.path.clone());
-            if draft.is_closed_unsaved() && !draft.has_only_metadata_changes() && !draft.is_queued()
-            {
+            if draft.has_no_writer() && draft.has_unsaved_data() && !draft.is_acknowledged() {
                 draft.lock().target.apply(TargetEvent::Failed);
-                draft.begin_background_save();
-                closed.push(RecoveredFile { draft: Arc::clone(draft), staged, is_adopted: true });
+                closed.extend(OverdueFile::of(draft));
             }
         }
         let mut recovery = self.recover_except(&adopted, Some(mounted))?;
-        recovery.complete.extend(closed);
+        recovery.overdue.extend(closed);
         Ok(recovery)
     }
 
@@ -112,7 +96,7 @@ impl Drafts {
     ) -> Result<Recovery> {
         let unfinished = self.staging.unfinished_renames()?;
         self.staging.restore_names()?;
-        let mut complete = Vec::new();
+        let mut overdue = Vec::new();
         let mut aside = Vec::new();
         for (staged, mut record) in self.staging.scan_unsaved(adopted)? {
             // A file that was staged for this mount, but is not in its journal, belongs to a
@@ -149,61 +133,9 @@ impl Drafts {
                 self.staging.keep_aside(&staged, &record.path, reason);
                 continue;
             }
-            if draft.is_queued() {
-                continue;
-            }
-            // Block background uploads until the store's current version is known.
-            draft.begin_background_save();
-            complete.push(RecoveredFile { draft, staged, is_adopted: false });
+            overdue.extend(OverdueFile::of(&draft));
         }
-        Ok(Recovery { unfinished, complete, aside })
-    }
-
-    async fn decide(&self, file: &RecoveredFile) -> RecoveryAction {
-        let RecoveredFile { draft, staged, is_adopted } = file;
-        let _lock = draft.operation_lock.lock().await;
-        draft.resolve_inherited_attempt().await;
-        // Programs may have renamed or saved the draft since it was recovered.
-        let record = draft.record(&draft.lock(), Completeness::Whole);
-        let path = &record.path;
-        if draft.has_no_writer() && !draft.is_closed_unsaved() {
-            // A program has already saved the file.
-            draft.end_background_save();
-            return RecoveryAction::Upload;
-        }
-        match self.staging.version(path).await {
-            Ok(version) if version == record.replaces => {
-                tracing::info!(%path, "uploading a file written by a previous process");
-                draft.end_background_save();
-                return RecoveryAction::Upload;
-            }
-            Ok(_) => {}
-            Err(error) => {
-                tracing::warn!(
-                    %path,
-                    %error,
-                    "cannot check the store's version of a recovered file; will retry"
-                );
-                draft.record_failure(&error, RETRY_INTERVAL);
-                return RecoveryAction::Retry;
-            }
-        }
-        // The store's version changed, possibly because the previous process finished this upload
-        // just before it exited. Compare the data, and keep the file aside only if it differs.
-        let is_stored = self.staging.is_stored(path, staged).await;
-        if is_stored && *is_adopted {
-            // The kernel still refers to the draft, so it must not be detached.
-            draft.lock().target.apply(TargetEvent::Released);
-            draft.end_background_save();
-            return RecoveryAction::Upload;
-        }
-        let reason = "the store now has a different version";
-        let keep = |staged: &StagedFile, path: &Path| self.staging.keep_aside(staged, path, reason);
-        if draft.give_up(|staged, path| is_stored || keep(staged, path).is_some()) {
-            self.remove(draft);
-            return RecoveryAction::Detached;
-        }
-        RecoveryAction::Retry
+        Ok(Recovery { unfinished, overdue, aside })
     }
 }
 
@@ -268,25 +200,12 @@ impl Recovery {
         }
     }
 
-    /// Completes the recovery. Calls `upload` for each file that may be uploaded.
-    pub async fn finish(
-        mut self,
-        drafts: &Arc<Drafts>,
-        upload: impl Fn(Arc<Draft>) + Clone + Send + Sync + 'static,
-    ) {
+    /// Completes the recovery. Calls `upload` for each overdue file, with its sender.
+    pub async fn finish(mut self, drafts: &Drafts, upload: impl Fn(Arc<Draft>, Sender)) {
         self.finish_renames(drafts).await;
-        for file in self.complete {
-            match drafts.decide(&file).await {
-                RecoveryAction::Upload => upload(file.draft),
-                RecoveryAction::Detached => {}
-                RecoveryAction::Retry => {
-                    TaskKind::Recovery.spawn(retry_until_decided(
-                        Arc::clone(drafts),
-                        file,
-                        upload.clone(),
-                    ));
-                }
-            }
+        for OverdueFile { draft, sender } in self.overdue {
+            tracing::info!(path = %draft.path(), "uploading a file written by a previous process");
+            upload(draft, sender);
         }
         for FileKeptAside { local_path, staged, path } in self.aside {
             // The upload may have completed after all.
@@ -294,22 +213,6 @@ impl Recovery {
                 tracing::info!(%path, "removing a kept file because the store has identical data");
                 drafts.staging.discard(&local_path);
             }
-        }
-    }
-}
-
-/// Retries the recovery of a file until it is decided.
-async fn retry_until_decided(
-    drafts: Arc<Drafts>,
-    file: RecoveredFile,
-    upload: impl Fn(Arc<Draft>),
-) {
-    loop {
-        file.draft.back_off(RETRY_INTERVAL).await;
-        match drafts.decide(&file).await {
-            RecoveryAction::Upload => return upload(file.draft),
-            RecoveryAction::Detached => return,
-            RecoveryAction::Retry => {}
         }
     }
 }

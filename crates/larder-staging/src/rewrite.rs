@@ -10,13 +10,13 @@
 //! An in-place update is not a rewrite. Databases update in place, and recover from a journal that
 //! must match the file.
 
-use larder_core::{Attributes, Error, Path, Result};
+use larder_core::{Attributes, Error, Result};
 
 use crate::{
     draft::{DataSource, Draft, DraftState},
     journal_field,
     phase::{Event, Phase},
-    staging::{Completeness, StagedFile},
+    staging::Completeness,
     upload_target::Conflict,
 };
 
@@ -84,14 +84,12 @@ impl Draft {
     /// Keeps the data aside instead of uploading it, and detaches the draft. Returns `false` if the
     /// draft has a writer or is saved, or its data cannot be moved.
     pub fn keep_aside(&self, reason: &str) -> bool {
-        self.give_up(|staged, path| self.staging.keep_aside(staged, path, reason).is_some())
-    }
-
-    /// Like [`Draft::keep_aside`], but calls `put_aside` to dispose of the data.
-    pub(crate) fn give_up(&self, put_aside: impl FnOnce(&StagedFile, &Path) -> bool) -> bool {
         let mut state = self.lock();
         let DataSource::Staged(staged) = &state.source else { return false };
-        if state.writers > 0 || state.is_saved() || !put_aside(staged, &state.path) {
+        if state.writers > 0
+            || state.is_saved()
+            || self.staging.keep_aside(staged, &state.path, reason).is_none()
+        {
             return false;
         }
         // The kernel may have looked it up already, and must not get to write to it.

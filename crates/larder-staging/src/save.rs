@@ -1,14 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Saves a draft: for a program that waits, for a rename, and in the background after a failure.
+//! Saves a draft: for a program that waits, for a rename, and in a turn of its queue.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use larder_client::{Caller, Grant, write::Precondition};
 use larder_core::{
-    Attributes, ErrorKind, Fence, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
-    RetryPolicy,
+    Attributes, Fence, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
     attribute::field,
-    background::standby,
     request::{self, Wait, waiting},
 };
 use tokio::task::spawn_blocking;
@@ -18,19 +16,10 @@ use crate::{
     draft::{DataSource, Draft, DraftState, SaveTrigger, StoredFile},
     progress::UploadProgress,
     staging::Completeness,
-    upload::{Destination, Purpose, RELOCATED, Uploaded, is_permanent},
+    upload::{Destination, Purpose, Uploaded},
     upload_target::{Conflict, TargetEvent},
     writer::user_of,
 };
-
-/// The backoff between background uploads of a closed file.
-pub(crate) const BACKGROUND_BACKOFF: RetryPolicy =
-    RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(60));
-/// Maximum number of background uploads of a draft that may fail with access denied or a missing
-/// bucket. This leaves about a day to renew the credentials.
-const BACKGROUND_DENIALS_MAX: u32 = 1_440;
-/// How often a permanently rejected file is checked for local changes. This sends no request.
-const CHANGE_POLL: Duration = Duration::from_secs(1);
 
 /// How an upload treats a file that the store already has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,49 +172,6 @@ impl Draft {
     /// Sets the content type of a new file.
     pub fn set_content_type(&self, kind: Option<String>) {
         self.lock().attributes.content_type = kind;
-    }
-
-    /// Retries `save` for a closed draft until it succeeds. After a permanent error, the next
-    /// attempt waits until the file is modified or renamed.
-    pub async fn save_in_background<F: Future<Output = Result<()>>>(&self, save: impl Fn() -> F) {
-        // Loop, because the draft may be reopened and closed while a pass is finishing.
-        while self.is_closed_unsaved() && self.begin_background_save() {
-            let mut retries = 0;
-            let mut denials = 0;
-            loop {
-                let tried = self.revision();
-                let Err(error) = save().await else { break };
-                if self.is_relocated(&self.path()) && self.keep_aside(RELOCATED) {
-                    break;
-                }
-                let path = self.path();
-                tracing::warn!(
-                    %path,
-                    %error,
-                    "upload failed; the written file stays on local disk"
-                );
-                denials +=
-                    u32::from(matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound));
-                if is_permanent(&error) || denials >= BACKGROUND_DENIALS_MAX {
-                    self.record_permanent_failure(&error);
-                    while self.revision() == tried && !standby(self.back_off(CHANGE_POLL)).await {}
-                    (retries, denials) = (0, 0);
-                    continue;
-                }
-                let delay = BACKGROUND_BACKOFF.base_delay(retries);
-                self.record_failure(&error, delay);
-                self.back_off(delay).await;
-                retries += 1;
-            }
-            self.end_background_save();
-        }
-    }
-
-    /// Returns a value that changes when the file is written, renamed, removed, saved or given new
-    /// attributes.
-    fn revision(&self) -> (Path, [u64; 2], bool) {
-        let state = self.lock();
-        (state.path.clone(), [state.bytes.made, state.metadata.made], state.is_saved())
     }
 
     /// Marks the file as complete in its on-disk record, if `trigger` shows that the program has

@@ -41,8 +41,8 @@ use tokio::runtime;
 use crate::{
     lineage::EditLog,
     mount_journal::MountJournal,
+    queue::{Losses, QueuePlace, QueuedNames, UploadQueues},
     unchanged::UnchangedBytes,
-    write_back::{Losses, QueuePlace, QueuedNames, UploadQueues},
 };
 
 /// The file that holds the kernel's boot id.

@@ -22,6 +22,7 @@ use crate::{
     late::may_be_conflict,
     lineage::Lineage,
     metadata_limit::{TimeSource, make_room},
+    queue::is_permanent,
     streaming::{Completion, PartSender},
     upload_target::TargetEvent,
 };
@@ -132,14 +133,11 @@ impl Draft {
                 }
             }
             let Some(delay) = delay else {
-                match is_permanent(&error) {
-                    true => self.record_permanent_failure(&error),
-                    false => self.record_failure(&error, Duration::ZERO),
-                }
+                self.record_failure(&error, (!is_permanent(&error)).then_some(Duration::ZERO));
                 return Err(error);
             };
             if method == tried {
-                self.record_failure(&error, delay);
+                self.record_failure(&error, Some(delay));
                 waiting(Wait::Backoff, clock.sleep(delay)).await;
             }
             if let Purpose::Save(trigger) = purpose {
@@ -375,10 +373,11 @@ impl DraftState {
     }
 
     /// Returns whether there is something to upload. A background save skips a file that has a
-    /// writer again, because a write may be in progress. For a queued file, its queue decides.
+    /// writer again, because a write may be in progress, unless the file is acknowledged.
     fn is_due(&self, purpose: Purpose<'_>) -> bool {
         let is_background = matches!(purpose, Purpose::Save(SaveTrigger::Background));
-        let is_ready = if self.is_queued() { self.is_due_in_queue() } else { self.writers == 0 };
+        let is_ready =
+            if self.is_acknowledged() { self.is_due_in_queue() } else { self.writers == 0 };
         !self.is_saved() && (is_ready || !is_background)
     }
 }
@@ -393,16 +392,4 @@ fn retry_if_changed(error: Error) -> Error {
         }
         false => error,
     }
-}
-
-/// Returns whether retrying the same upload would fail in the same way.
-pub(crate) fn is_permanent(error: &Error) -> bool {
-    error.is_marked_permanent()
-        || matches!(
-            error.kind(),
-            ErrorKind::Invalid
-                | ErrorKind::Unsupported
-                | ErrorKind::NotADirectory
-                | ErrorKind::IsADirectory
-        )
 }

@@ -197,11 +197,6 @@ impl Vfs {
     async fn finish_recovery(self: Arc<Self>, mut recovery: Recovery) {
         let Some(drafts) = &self.names.drafts else { return };
         self.renames.recover_renames(&mut recovery).await;
-        let vfs = Arc::clone(&self);
-        recovery
-            .finish(drafts, move |draft| {
-                drop(TaskKind::Upload.spawn(Arc::clone(&vfs.saves).finalize(draft)))
-            })
-            .await;
+        recovery.finish(drafts, |draft, sender| self.saves.spawn_sender(draft, sender)).await;
     }
 }

@@ -22,7 +22,7 @@
 //!   mappings and locks. Its data is staged on local disk and uploaded on `fsync` and `close`.
 //!   After the last close, the inode refers to the new version. So does a file that another node
 //!   changes in place.
-//! - With a [`WriteBackPolicy`], `close`, `mkdir` and removals only queue their change.
+//! - With a [`WriteBackPolicy`], `close`, `mkdir` and removals return before the store has them.
 //! - **The other nodes of a cluster see a file before it is saved**, by asking this one.
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
 //!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
@@ -39,8 +39,9 @@
 //! | `draft_server` | answering the questions of other nodes about this mount's drafts |
 //! | `queue_server` | the same for its upload queues |
 //! | `renames/` | moving files and directories, and following the moves of other nodes |
-//! | `resolver/` | the inode that a name refers to |
 //! | `saves/` | the save pipeline, from a close to the upload |
+//! | `queue/` | entering changes in the queue; whether their calls wait for the store |
+//! | `resolver/` | the inode that a name refers to |
 //! | `locks/` | file locks in a cluster |
 //! | `versions/` | moving an inode between stored versions and drafts |
 //! | `kernel_caches/` | what the kernel has cached |
@@ -73,6 +74,7 @@ mod parts;
 mod pending_requests;
 mod proc_rights;
 mod process;
+mod queue;
 mod queue_server;
 mod read;
 mod readdir;
@@ -86,7 +88,6 @@ mod stale_names;
 mod store;
 mod versions;
 mod vfs;
-mod write_back_policy;
 mod xattr;
 
 pub use changes::{AttributeChanges, WriteArgs};
@@ -99,10 +100,10 @@ pub use parts::VfsParts;
 pub use pending_requests::RequestId;
 pub use proc_rights::reserve_read_search_for_proc;
 pub use process::hidden_writer_warning;
+pub use queue::WriteBackPolicy;
 pub use read::{ReadArgs, ReadSource, StoredRead};
 pub use readdir::ReaddirPage;
 pub use refusal::Refusal;
 pub use request::{Request, ignores_modes, with_cancellation};
 pub use vfs::Vfs;
-pub use write_back_policy::WriteBackPolicy;
 pub use xattr::XATTR_PREFIX;

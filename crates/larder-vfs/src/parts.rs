@@ -14,9 +14,9 @@ use crate::{
     coordinator::{ClusteredCoordinator, Coordinator, LocalCoordinator},
     kernel::Kernel,
     pending_requests::PendingRequests,
+    queue::WriteBackPolicy,
     request::Callers,
     store::{Namespace, NamespaceSettings},
-    write_back_policy::WriteBackPolicy,
 };
 
 /// What a file system is built from.

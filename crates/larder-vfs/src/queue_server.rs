@@ -19,7 +19,8 @@ impl Vfs {
         if let Some(exchange) = self.coordinator.queue_exchange() {
             exchange.add_host(&(Arc::clone(self) as _));
         }
-        let Some(drafts) = self.names.drafts.as_ref().filter(|it| it.has_used_queues()) else {
+        let Some(drafts) = self.names.drafts.as_ref().filter(|it| it.has_acknowledged_changes())
+        else {
             return;
         };
         self.names.show_queues();
@@ -28,12 +29,12 @@ impl Vfs {
             let directories = parent_directory(path).into_iter().chain(itself);
             directories.filter_map(|it| self.resumed_permit(&it)).collect()
         });
-        for draft in drafts.all().into_iter().filter(|it| it.is_queued()) {
+        for draft in drafts.all().into_iter().filter(|it| it.is_acknowledged()) {
             let directory = parent_directory(&draft.path());
             if let Some(permit) = directory.and_then(|it| self.resumed_permit(&it)) {
                 draft.keep_permit(&permit);
             }
-            self.saves.spawn_queued_save(draft);
+            self.saves.start_sender(&draft);
         }
     }
 

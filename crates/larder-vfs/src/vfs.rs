@@ -25,6 +25,7 @@ use crate::{
     names::Names,
     open_retry::OpenRetries,
     parts::VfsParts,
+    queue::ChangeQueue,
     renames::Renames,
     request::Request,
     resolver::Resolver,
@@ -44,8 +45,9 @@ pub struct Vfs {
     pub(crate) caches: Arc<KernelCaches>,
     pub(crate) versions: Arc<Versions>,
     pub(crate) locks: Arc<FileLocks>,
-    pub(crate) saves: Arc<SavePipeline>,
     pub(crate) resolver: Arc<Resolver>,
+    pub(crate) queue: Arc<ChangeQueue>,
+    pub(crate) saves: Arc<SavePipeline>,
     pub(crate) renames: Arc<Renames>,
     pub(crate) draft_server: Option<Arc<DraftServer>>,
     pub(crate) open_retries: OpenRetries,
@@ -62,10 +64,11 @@ impl Vfs {
         let versions = Versions::new(&foundation, &caches);
         let locks = FileLocks::new(&foundation, &caches, &versions, Arc::clone(&parts.locks));
         parts.locks.add_mount(&(Arc::clone(&locks) as _));
-        let saves = SavePipeline::new(&foundation, &caches, &versions, &locks);
-        versions.set_closer(&saves);
         let resolver = Resolver::new(&foundation, &caches, &versions);
-        let renames = Renames::new(&foundation, &versions, &locks, &saves, &resolver);
+        let queue = ChangeQueue::new(&foundation, &resolver, parts.write_back);
+        let saves = SavePipeline::new(&foundation, &caches, &versions, &locks, &queue);
+        versions.set_closer(&saves);
+        let renames = Renames::new(&foundation, &versions, &locks, &resolver, &queue, &saves);
         let draft_server = DraftServer::new(&foundation, &versions, &locks, &saves);
         let Foundation { context, namespace, coordinator, names, handles } = foundation;
         Ok(Arc::new(Self {
@@ -77,8 +80,9 @@ impl Vfs {
             caches,
             versions,
             locks,
-            saves,
             resolver,
+            queue,
+            saves,
             renames,
             draft_server,
             open_retries: OpenRetries::default(),

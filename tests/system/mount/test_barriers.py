@@ -117,6 +117,27 @@ def test_an_upload_that_began_before_a_barrier_does_not_fail_it(lake):
     assert lake.stored() == {HELD: b"held"}
 
 
+@pytest.mark.parametrize("change", ["rename", "removal", "commit"])
+def test_a_call_that_waits_for_an_upload_is_given_up_with_it(unmounted, change):
+    old = {"latest": "0", "_versions/0": "commit"}
+    for name, text in (old | {"state": "one"}).items():
+        unmounted.put(name, text)
+    lake = unmounted.start()
+    changes = {
+        "rename": lambda: os.rename(lake.root / "latest", lake.root / "previous"),
+        "removal": lambda: os.unlink(lake.root / "latest"),
+        "commit": lambda: lake.write("_versions/1", "commit"),
+    }
+    lake.hold()
+    lake.write("state", "two")
+    lake.server.s3.delete_object(Bucket=lake.bucket, Key="state")
+    # The call is in line before the held file arrives, and the overwrite behind that file loses.
+    lake.proxy.faults({"match": {"method": "PUT", "path_contains": HELD}, "action": {"delay": {"ms": 3000}}})
+    assert error_of(changes[change]) in ("EIO", "ESTALE")
+    kept = {"state": b"two"} | ({"_versions/1": b"commit"} if change == "commit" else {})
+    assert (settled(lake.larder), lake.texts()) == (kept, old)
+
+
 @pytest.mark.parametrize("route", ["close", "rename", "s3"])
 def test_a_marker_fails_once_for_a_queued_file_that_a_reboot_has_set_aside(lake, route):
     lake.hold()

@@ -301,10 +301,10 @@ def test_commits_and_other_directories_write_through(unmounted):
 
 def test_programs_leave_the_same_files_in_the_store_as_on_the_mount(lake):
     script = f"""set -e
-        tar cf - -C {ROOT}/crates/larder-staging/src streaming write_back | tar xf -
+        tar cf - -C {ROOT}/crates/larder-staging/src streaming queue | tar xf -
         git init -q && git add . && git -c user.name=a -c user.email=a@localhost commit -qm one
         git clone -q . clone && sed -i s/draft/file/ streaming/*.rs && rsync -a streaming/ copy/
-        mv copy copy.old && rm -r write_back && git fsck && git -C clone diff --exit-code"""
+        mv copy copy.old && rm -r queue && git fsck && git -C clone diff --exit-code"""
     subprocess.run(["sh", "-c", script], cwd=lake.root, check=True, timeout=5 * WAIT_S)
     for number in range(3):
         with sqlite3.connect(lake.root / "database") as database:

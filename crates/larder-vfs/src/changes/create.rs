@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use larder_client::{message::ListRequest, move_lock::NameGuard, write::Precondition};
+use larder_client::{move_lock::NameGuard, write::Precondition};
 use larder_core::{
     Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result, UnixMillis,
 };
@@ -16,13 +16,12 @@ use rustix::fs::OFlags;
 
 use crate::{
     coordinator::Change,
-    directories::first_two,
     handles::DraftHold,
     inodes::{Entry, Inode, InodeKind},
     names::{EntryAction, EntryLocation, EntryName},
     refusal::{Refusal, is_a_directory},
     rename_locks::Intent,
-    request::{Request, current_caller, current_grant, current_request, with_grant},
+    request::{Request, current_grant, current_request, with_grant},
     saves::SaveReason,
     store::put_small,
     vfs::Vfs,
@@ -61,8 +60,6 @@ impl Vfs {
             };
             lock = self.resolver.claim_entry(change, &location).await?;
         }
-        let bulk = &self.resolver.bulk;
-        let is_unpacking = |into| bulk.record_file(current_caller(), into, self.context.elapsed());
         let creation = match if_exists {
             _ if reserves => None,
             IfExists::Replace => None,
@@ -76,16 +73,10 @@ impl Vfs {
             _ if lock.is_some()
                 && Box::pin(self.resolver.resolve_stored(&location)).await.is_ok() =>
             {
-                self.check_unused(&location).await?;
+                self.resolver.check_unused(&location).await?;
                 Some(Creation::Exclusive)
             }
-            _ if self.names.writes_back(file).await || is_unpacking(&location.directory) => {
-                Some(Creation::RandomName)
-            }
-            IfExists::Fail => {
-                self.namespace.check_absent(file).await?;
-                Some(Creation::Exclusive)
-            }
+            IfExists::Fail => Some(self.queue.create_exclusively(&location).await?),
         };
         if !is_exclusive {
             lock = Box::pin(self.lock_new_file(&location, is_a_directory)).await?;
@@ -167,7 +158,7 @@ impl Vfs {
         };
         let is_saved_now = if_exists == IfExists::Fail
             && is_lock_file(name, flags)
-            && Box::pin(self.saves_lock_file(name)).await?;
+            && Box::pin(self.queue.saves_lock_file(&self.names.locate(name)?.file)).await;
         if !is_saved_now {
             return self.create_draft(name, mode, if_exists).await;
         }
@@ -187,13 +178,6 @@ impl Vfs {
             .await
             .inspect_err(|_| self.versions.discard_draft(&draft))?;
         Ok(draft)
-    }
-
-    /// Returns whether only an upload at its creation can make a lock file exclude other machines.
-    async fn saves_lock_file(&self, name: &EntryName) -> Result<bool> {
-        let file = self.names.locate(name)?.file;
-        let is_queued = self.coordinator.may_delay_saves() && self.names.writes_back(&file).await;
-        Ok(!is_queued && !self.names.needs_placeholder(&file))
     }
 
     /// Creates a regular file without opening it, and uploads it immediately.
@@ -271,25 +255,6 @@ impl Vfs {
             with_grant(grant, change).await
         });
         self.locks.serve_change(request, None, work).await
-    }
-
-    /// Checks with the store that the name is not in use. An emptied directory that has no marker
-    /// yet counts as unused.
-    ///
-    /// Fails with `AlreadyExists` if the store has a file or directory with this name.
-    pub(super) async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
-        let first = |prefix: &Path| ListRequest { max: 1, now: true, ..first_two(prefix) };
-        let filesystem = &self.namespace.filesystem;
-        self.names.wait_for_name(&location.file).await?;
-        // Usually no key has this prefix, so one request is enough.
-        let beginning = filesystem.list(&current_grant(), first(&location.file)).await?.page;
-        let Some(entry) = beginning.entries.first() else { return Ok(()) };
-        let inside =
-            filesystem.list(&current_grant(), first(&location.as_directory()?)).await?.page;
-        if entry.key == location.file.key || !inside.entries.is_empty() {
-            return Err(name_conflict(&location.file));
-        }
-        Ok(())
     }
 
     /// Locks the name of a new file or link.

@@ -90,7 +90,7 @@ impl Vfs {
 
     async fn make_link(&self, name: &EntryName, target: OsString) -> Result<Inode> {
         let location = self.names.locate(name)?;
-        self.names.wait_for_queue(&location.file).await?;
+        self.queue.wait_in_line(&location.file).await?;
         let _lock = Box::pin(self.lock_new_file(&location, name_conflict)).await?;
         let path = location.file.clone();
         let owners = self.names.new_ownership(&location.directory, InodeKind::Symlink, 0);
@@ -126,7 +126,7 @@ impl Vfs {
         user: u32,
     ) -> Result<Inode> {
         let location = self.names.locate(name)?;
-        self.names.wait_for_queue(&location.file).await?;
+        self.queue.wait_in_line(&location.file).await?;
         let source = self.names.inode(number)?;
         let from = match &*source {
             Inode::File(path, _) => path.clone(),

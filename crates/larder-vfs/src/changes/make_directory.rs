@@ -3,13 +3,12 @@
 
 use std::pin::pin;
 
-use larder_client::QueuePermit;
-use larder_core::{ErrorKind, Path, Result};
+use larder_core::Result;
 
 use crate::{
     coordinator::Change,
     inodes::{Entry, Inode, InodeKind},
-    names::{EntryAction, EntryLocation, EntryName},
+    names::{EntryAction, EntryName},
     rename_locks::Intent,
     request::{Request, current_caller},
     vfs::Vfs,
@@ -38,58 +37,11 @@ impl Vfs {
         }
         let _claim =
             self.resolver.claim_entry(Change::CreateDirectory(&location.file), &location).await?;
-        if !self.context.is_repeat() && !Box::pin(self.is_likely_unused(&location)).await {
-            self.check_unused(&location).await?;
-        }
-        let is_repeat = self.context.begin_change();
         let ownership =
             self.names.new_ownership(&location.directory, InodeKind::Directory, permissions);
-        let directories = &self.names.directories;
-        let permissions = permissions & 0o777;
-        let created = match Box::pin(self.permits_for_directory(&location, &path)).await? {
-            Some(permits) => {
-                directories.queue_creation(&path, permissions, ownership, permits).await
-            }
-            None => directories.create(&path, permissions, ownership).await,
-        };
-        match created {
-            Err(error) if is_repeat && error.kind() == ErrorKind::AlreadyExists => {}
-            put => put?,
-        }
+        Box::pin(self.queue.create_directory(&location, permissions & 0o777, ownership)).await?;
         self.names.directories.on_added(&location.directory);
         self.resolver.bulk.record_directory(current_caller(), &path);
         Ok(Inode::Directory(path.clone()))
-    }
-
-    /// Returns the rights to queue a new directory: in its parent, and in itself.
-    ///
-    /// Fails with `Denied` if the store is known to refuse its marker.
-    async fn permits_for_directory(
-        &self,
-        location: &EntryLocation<'_>,
-        directory: &Path,
-    ) -> Result<Option<Vec<QueuePermit>>> {
-        if !self.names.writes_back(&location.file).await || !self.is_missing(location).await {
-            return Ok(None);
-        }
-        self.names.write_probe.check(&location.file).await?;
-        // Any claim in the new directory brings its delegation.
-        let _claim = self.coordinator.claim(Change::Create(directory)).await?;
-        let Some(outer) = self.names.permit_in(&location.directory).await else { return Ok(None) };
-        Ok(self.names.permit_in(directory).await.map(|inner| vec![outer, inner]))
-    }
-
-    /// Returns whether the cached lookup and the marker's precondition suffice for a new directory.
-    async fn is_likely_unused(&self, location: &EntryLocation<'_>) -> bool {
-        let bulk = &self.resolver.bulk;
-        let now = self.context.elapsed();
-        let is_unshared = bulk.is_unpacking(current_caller(), &location.directory, now)
-            || self.names.writes_back(&location.file).await;
-        is_unshared && self.is_missing(location).await
-    }
-
-    async fn is_missing(&self, location: &EntryLocation<'_>) -> bool {
-        let resolved = self.resolver.resolve_stored(location).await;
-        resolved.is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 }

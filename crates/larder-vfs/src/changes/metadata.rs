@@ -24,7 +24,7 @@ impl Vfs {
         let earlier = draft.metadata_to_restore();
         draft.set_metadata(changes.permissions, changes.modified);
         draft.set_ownership(changes.ownership);
-        if draft.is_queued() {
+        if draft.is_acknowledged() {
             return draft.record_metadata().inspect_err(|_| draft.restore_metadata(earlier));
         }
         // A writer does not prove that a close will follow, because the kernel releases a file
@@ -63,7 +63,6 @@ impl Vfs {
         };
         if !draft.is_linked()
             || draft.is_displaced()
-            || draft.is_queued()
             || draft.is_pending()
             || self.namespace.filesystem.kind(&path.mount) == StoreKind::Hdfs
             || draft.unsaved_base().as_ref().and_then(changes_to).is_none()

@@ -1,25 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The calls that take a name away, in the store or in the upload queue. Programs that have a
-//! removed file open can keep using it.
+//! The calls that take a name away. Programs that have a removed file open can keep using it.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use larder_client::{
     Caller, UploadScope,
-    directory::is_valid_name,
     message::StatRequest,
     move_lock::NameGuard,
     rename::Rename,
     rights::{AccessRequest, Scope, action::DELETE},
 };
-use larder_core::{Error, ErrorKind, Path, Result, Validator, link::EntryOperation};
-use larder_staging::{Draft, NameChange, is_marker};
+use larder_core::{Error, ErrorKind, Path, Result, link::EntryOperation};
+use larder_staging::Draft;
 
 use crate::{
     coordinator::Change,
-    directories::first_two,
-    inodes::Inode,
     names::{EntryAction, EntryLocation, EntryName},
+    queue::not_empty,
     rename_locks::Intent,
     request::{Request, current_grant},
     vfs::Vfs,
@@ -27,7 +24,6 @@ use crate::{
 
 /// How long `rmdir` waits for its claim before it checks whether it needs one.
 const CLAIM_PATIENCE: Duration = Duration::from_millis(200);
-const HIDDEN_ENTRY: &str = "cannot remove a directory that contains a name the mount cannot show";
 
 impl Vfs {
     /// Renames a file or directory. Unless `replaces` is set, the new name must not exist.
@@ -61,7 +57,7 @@ impl Vfs {
 
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.names.locate(name)?;
-        self.names.check_no_overdue_upload(&location.file).await?;
+        self.queue.check_may_remove(&location.file).await?;
         self.versions.recall_for_removal(&location.file).await?;
         if location.drafts.get(&location.file).is_none_or(|it| it.may_be_stored()) {
             Box::pin(self.names.directories.keep(&location.directory, &location.file)).await?;
@@ -92,7 +88,7 @@ impl Vfs {
         self.versions.preserve_draft(draft).await?;
         // Waiting for the queue would mean waiting for this very upload.
         let is_rejected = !draft.is_local() && draft.is_rejected().await;
-        let lock = self.names.lock_in_order(draft, || is_rejected || draft.is_local()).await?;
+        let lock = self.queue.lock_in_order(draft, || is_rejected || draft.is_local()).await?;
         if is_rejected {
             draft.give_up_followers().await?;
         }
@@ -110,38 +106,11 @@ impl Vfs {
     }
 
     async fn remove_stored(&self, location: &EntryLocation<'_>) -> Result<()> {
-        if self.namespace.native_symlink(&location.file).await.is_some() {
-            self.context.begin_change();
-            self.namespace.entry_operation(&location.file, EntryOperation::RemoveLink).await?;
-        } else if !Box::pin(self.queue_file_removal(location)).await? {
-            self.names.wait_for_queue(&location.file).await?;
-            self.names.remove_once(&location.file).await?;
+        if self.namespace.native_symlink(&location.file).await.is_none() {
+            return Box::pin(self.queue.remove_file(location)).await;
         }
-        Ok(())
-    }
-
-    /// Queues the removal of a stored file if write-back applies, and returns whether it did. A
-    /// marker must be gone before any later file arrives.
-    async fn queue_file_removal(&self, location: &EntryLocation<'_>) -> Result<bool> {
-        let EntryLocation { drafts, file, .. } = location;
-        if self.context.is_repeat() && drafts.staging.is_removal_queued(file) {
-            return Ok(true);
-        }
-        if self.handles.open_links.has_link_at(file) {
-            return Ok(false);
-        }
-        let Some(permit) = self.names.queue_permit(file).await else { return Ok(false) };
-        let found = self.resolver.resolve_stored(location).await.map(|it| it.inode);
-        let seen = match found {
-            Ok(Inode::File(_, status)) if !is_marker(file.key.as_str(), status.length) => {
-                Validator::of(&status)
-            }
-            _ => return Ok(false),
-        };
         self.context.begin_change();
-        let change = NameChange::RemoveFile(seen);
-        drafts.staging.queue_name(&current_grant(), file, change, vec![permit]).await?;
-        Ok(true)
+        self.namespace.entry_operation(&location.file, EntryOperation::RemoveLink).await.map(drop)
     }
 
     /// Lets only one node remove or move a stored file, since a DELETE of a missing key succeeds.
@@ -198,53 +167,12 @@ impl Vfs {
         // Keeps `mkdir` out until the other nodes know, or they would detach the new directory.
         let _name = self.coordinator.claim(Change::Create(&location.file)).await?;
         let _entries = Box::pin(self.claim_entries(&directory)).await?;
-        if !Box::pin(self.queue_directory_removal(&location, &directory)).await? {
-            self.remove_marker(&directory).await?;
-        }
+        Box::pin(self.queue.remove_directory(&location)).await?;
         self.names.detach_directory(&directory);
         self.names.directories.forget(&directory);
         self.names.directories.on_removed(&location.directory);
         self.coordinator.announce(Rename::removal(directory.clone())).await;
         Ok(())
-    }
-
-    /// Removes a directory in the upload queue if write-back applies, and returns whether it did.
-    async fn queue_directory_removal(
-        &self,
-        location: &EntryLocation<'_>,
-        directory: &Path,
-    ) -> Result<bool> {
-        let staging = &location.drafts.staging;
-        let is_done = self.context.is_repeat() && staging.is_removal_queued(directory);
-        if is_done || staging.cancel_directory(directory) {
-            return Ok(true);
-        }
-        let Some(permit) = self.names.queue_permit(&location.file).await else { return Ok(false) };
-        self.names.wait_for_name(directory).await?;
-        if !self.names.directories.is_empty_after_removals(directory).await? {
-            return Err(not_empty(directory));
-        }
-        if !self.context.begin_change() {
-            self.resolver.check_not_removed(directory).await?;
-        }
-        let change = NameChange::RemoveDirectory;
-        staging.queue_name(&current_grant(), directory, change, vec![permit]).await?;
-        Ok(true)
-    }
-
-    async fn remove_marker(&self, directory: &Path) -> Result<()> {
-        self.check_empty_in_store(directory).await?;
-        if !self.context.is_repeat() {
-            self.resolver.check_not_removed(directory).await?;
-        }
-        // Remove even if no marker was listed: an empty local directory acts as its own marker.
-        let removed = self.names.remove_once(directory).await;
-        if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
-            && self.namespace.links_in(directory).await.is_ok_and(|links| links.is_empty())
-        {
-            tracing::warn!(%directory, "{HIDDEN_ENTRY}; `larder status` lists it");
-        }
-        removed
     }
 
     /// Keeps other nodes from adding an entry to `directory`. Does not wait long for the changes in
@@ -254,26 +182,7 @@ impl Vfs {
         if let Some(claimed) = self.context.clock().timeout(CLAIM_PATIENCE, claim.as_mut()).await {
             return claimed;
         }
-        self.check_empty_in_store(directory).await?;
+        self.queue.check_empty_in_store(directory).await?;
         claim.await
     }
-
-    async fn check_empty_in_store(&self, directory: &Path) -> Result<()> {
-        let queued = UploadScope::Prefix(&directory.mount, directory.key.as_str());
-        self.names.drafts_of(directory)?.staging.wait_for_names(queued).await?;
-        let listed = self.namespace.filesystem.list(&current_grant(), first_two(directory)).await?;
-        let Some(entry) = listed.page.entries.iter().find(|entry| entry.key != directory.key)
-        else {
-            return Ok(());
-        };
-        let name = &entry.key.as_str()[directory.key.as_str().len()..];
-        if !is_valid_name(name.split('/').next().unwrap_or_default()) {
-            tracing::warn!(%directory, name, "{HIDDEN_ENTRY}; `larder rm -r` removes it");
-        }
-        Err(not_empty(directory))
-    }
-}
-
-fn not_empty(directory: &Path) -> Error {
-    Error::not_empty(format!("{directory} is not empty"))
 }

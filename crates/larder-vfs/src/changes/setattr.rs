@@ -336,7 +336,7 @@ impl Vfs {
         draft.set_metadata(changes.permissions, changes.modified);
         draft.set_ownership(changes.ownership);
         // No close will follow, so save now.
-        if draft.has_no_writer() && !draft.is_queued() {
+        if draft.has_no_writer() && !draft.is_acknowledged() {
             self.saves.save(draft, SaveReason::Truncation).await?;
         }
         Ok(())

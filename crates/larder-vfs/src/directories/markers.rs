@@ -15,7 +15,7 @@ use larder_client::{
     Caller, Grant,
     message::{ListRequest, ListStart, StatRequest},
     move_lock::NameGuard,
-    write::{CopyRequest, Precondition},
+    write::CopyRequest,
 };
 use larder_core::{
     Attributes, ErrorKind, Key, Owners, Ownership, Path, PosixMetadata, Result, RetryPolicy,
@@ -63,19 +63,16 @@ impl Directories {
         Ok(())
     }
 
-    /// Creates a directory by writing its marker.
-    pub(crate) async fn create(
-        &self,
-        directory: &Path,
-        permissions: u16,
-        ownership: Ownership,
-    ) -> Result<()> {
-        let marker = new_marker(permissions, Some(self.now()), ownership);
-        put_small(&self.filesystem, directory, &[], marker.clone(), Some(Precondition::Absent))
-            .await?;
+    /// Returns the attributes of the marker of a new directory.
+    pub(crate) fn marker_of_new(&self, permissions: u16, ownership: Ownership) -> Attributes {
+        new_marker(permissions, Some(self.now()), ownership)
+    }
+
+    /// Records that `directory` was created with this marker.
+    pub(crate) async fn on_created(&self, directory: &Path, marker: &Attributes) -> Result<()> {
         self.forget(directory);
         if self.filesystem.kind(&directory.mount) == StoreKind::Objects {
-            self.set_stored(directory, &marker);
+            self.set_stored(directory, marker);
         } else if self.namespace.owners(directory) != Owners::Off {
             optional(self.reload_native(directory).await)?;
         }

@@ -6,35 +6,15 @@
 use std::{collections::BTreeSet, time::SystemTime};
 
 use larder_client::{
-    QueuePermit, UploadScope,
+    UploadScope,
     message::{ListRequest, ListStart},
 };
-use larder_core::{Attributes, Ownership, Path, PosixMetadata, Result};
-use larder_staging::NameChange;
+use larder_core::{Attributes, Path, PosixMetadata, Result};
 
-use super::{
-    markers::new_marker,
-    times::{Directories, names_in},
-};
-use crate::{refusal::read_only, request::current_grant};
+use super::times::{Directories, names_in};
+use crate::request::current_grant;
 
 impl Directories {
-    /// Creates a directory by queuing its marker.
-    pub(crate) async fn queue_creation(
-        &self,
-        directory: &Path,
-        permissions: u16,
-        ownership: Ownership,
-        permits: Vec<QueuePermit>,
-    ) -> Result<()> {
-        let marker = new_marker(permissions, Some(self.now()), ownership);
-        self.forget(directory);
-        self.set_stored(directory, &marker);
-        let change = NameChange::CreateDirectory(Box::new(marker));
-        let staging = self.staging.as_ref().ok_or_else(read_only)?;
-        staging.queue_name(&current_grant(), directory, change, permits).await
-    }
-
     /// Returns the names in `directory` that the store still has, although they were removed.
     pub(crate) fn removed_names(&self, directory: &Path) -> BTreeSet<String> {
         let removed = self.staging.iter().flat_map(|it| it.queued_removals_in(directory));

@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Names {
-    /// Removes a file or a directory's marker from the store. A repeat accepts that it is gone.
+    /// Removes a file from the store, for a caller whose turn has come.
     pub(crate) async fn remove_once(&self, path: &Path) -> Result<()> {
         self.remove_if(path, RemovalCondition::None).await
     }
@@ -52,10 +52,20 @@ impl Names {
     }
 
     async fn remove_if(&self, path: &Path, only_if: RemovalCondition) -> Result<()> {
-        let is_repeat = self.context.begin_change();
+        let grant = current_grant();
         let removal = Removal { only_if, is_bulk: false };
         let writer = self.namespace.filesystem.writer();
-        match writer.remove(&current_grant(), path.clone(), removal).await {
+        self.remove_by(path, writer.remove(&grant, path.clone(), removal)).await
+    }
+
+    /// Runs the `removal` of `path`. A repeat accepts that the name is gone.
+    pub(crate) async fn remove_by(
+        &self,
+        path: &Path,
+        removal: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let is_repeat = self.context.begin_change();
+        match removal.await {
             Err(error) if is_repeat && error.kind() == ErrorKind::NotFound => Ok(()),
             // It may have been the last entry, and be gone.
             Err(error) if error.is_transient() => {

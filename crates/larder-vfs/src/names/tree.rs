@@ -23,7 +23,6 @@ use crate::{
     rename_locks::RenameLocks,
     request::current_request,
     store::{Namespace, RecentContentTypes, WriteProbe},
-    write_back_policy::WriteBackPolicy,
 };
 
 /// For this long after its upload, a file counts as just saved: a copy of it needs no revalidation,
@@ -46,7 +45,6 @@ pub(crate) struct Names {
     pub(crate) rename_locks: Arc<RenameLocks>,
     pub(crate) write_probe: Arc<WriteProbe>,
     pub(crate) content_types: RecentContentTypes,
-    pub(crate) write_back: Option<Arc<dyn WriteBackPolicy>>,
     /// Complete once the other front ends know of this mount's upload queues.
     pub(super) queues_shown: Once,
     /// The mount that holds the trash, if configured.
@@ -110,7 +108,6 @@ impl Names {
             rename_locks: Arc::default(),
             write_probe: WriteProbe::new(Arc::clone(filesystem)),
             content_types: RecentContentTypes::default(),
-            write_back: parts.write_back.clone(),
             queues_shown: Once::new(),
             trash: parts.trash.clone(),
         }))

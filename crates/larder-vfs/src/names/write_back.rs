@@ -1,35 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides which changes may return before the store has them, and waits for those that have.
+//! Shows this mount's acknowledged changes to the other mounts and nodes, and waits for theirs.
 
 use std::sync::Arc;
 
 use larder_client::{QueuePermit, QueuedUploads, UploadScope, directory_part};
-use larder_core::{Error, Fence, Key, Path, Result};
-use larder_staging::{Draft, is_marker, is_marker_by_name, is_table_commit};
-use tokio::sync::MutexGuard;
+use larder_core::{Key, Path, Result};
+use larder_staging::{is_marker, is_marker_by_name};
 
 use super::tree::Names;
-use crate::inodes::parent_directory;
 
 impl Names {
-    /// Returns whether write-back is chosen for `file`, and suits it. What is written under a
-    /// cluster's lock must reach the store under its fence.
-    pub(crate) async fn writes_back(&self, file: &Path) -> bool {
-        let Some(policy) = &self.write_back else { return false };
-        !is_table_commit(file.key.as_str())
-            && !self.needs_placeholder(file)
-            && Fence::current().is_none()
-            && policy.covers(file).await
-    }
-
-    /// Returns the right to queue a change of `path`, whose name the caller has claimed.
-    pub(crate) async fn queue_permit(&self, path: &Path) -> Option<QueuePermit> {
-        if !self.writes_back(path).await {
-            return None;
-        }
-        self.permit_in(&parent_directory(path)?).await
-    }
-
     /// Returns the right to queue changes in `directory`, unless another node uses it.
     pub(crate) async fn permit_in(&self, directory: &Path) -> Option<QueuePermit> {
         self.show_queues();
@@ -90,43 +70,5 @@ impl Names {
     /// Returns whether the marker of `directory` is queued, so that the store has nothing in it.
     pub(crate) fn is_directory_queued(&self, directory: &Path) -> bool {
         self.drafts.as_ref().is_some_and(|it| it.staging.is_directory_queued(directory))
-    }
-
-    /// Waits for the uploads that are queued on the mount of `path`. A change that may remove data
-    /// from the store, or point a reader to other files, must not overtake them.
-    pub(crate) async fn wait_for_queue(&self, path: &Path) -> Result<()> {
-        self.drafts_of(path)?.staging.wait_for_queue(&path.mount).await
-    }
-
-    /// With write-back, fails the removal of a stored `file` while an upload that has bypassed the
-    /// queue is failing. Such a file can itself be removed.
-    pub(crate) async fn check_no_overdue_upload(&self, file: &Path) -> Result<()> {
-        let Some(policy) = &self.write_back else { return Ok(()) };
-        let drafts = self.drafts_of(file)?;
-        let Some(overdue) = drafts.overdue_on(&file.mount) else { return Ok(()) };
-        let is_exempt = drafts.get(file).is_some_and(|it| it.is_overdue() || !it.may_be_stored());
-        if is_exempt || !policy.covers(file).await {
-            return Ok(());
-        }
-        Err(Error::unavailable(format!(
-            "{file} stays until {overdue} has reached the store, or has been removed"
-        )))
-    }
-
-    /// Takes the operation lock of a draft that is about to be renamed or removed. Unless the
-    /// change `is_local` under that lock, waits for the queue first.
-    pub(crate) async fn lock_in_order<'a>(
-        &self,
-        draft: &'a Draft,
-        is_local: impl Fn() -> bool,
-    ) -> Result<MutexGuard<'a, ()>> {
-        let lock = draft.operation_lock.lock().await;
-        let path = draft.path();
-        if !self.drafts_of(&path)?.staging.has_queued_files(&path.mount) || is_local() {
-            return Ok(lock);
-        }
-        drop(lock);
-        self.wait_for_queue(&path).await?;
-        Ok(draft.operation_lock.lock().await)
     }
 }

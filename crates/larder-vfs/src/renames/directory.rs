@@ -40,7 +40,7 @@ impl Renames {
         let mut rename =
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
         let changes = self.names.rename_locks.exclude(&rename, Intent::Change).await;
-        self.names.wait_for_queue(from).await?;
+        self.queue.wait_in_line(from).await?;
         // A loss of this node must fail one rename, not two.
         let recalled = self.names.recall_complete(from).await;
         if recalled.as_ref().is_err_and(Error::is_marked_permanent) {

@@ -13,11 +13,12 @@ use larder_core::{
 };
 use larder_staging::{Draft, NewName, name_conflict};
 
-use super::{local::is_local_rename, state::Renames};
+use super::state::Renames;
 use crate::{
     inodes::{Inode, abandoned},
     names::EntryLocation,
     process::ProcessTask,
+    queue::RenamePlace,
     refusal::is_outdated,
     request::{current_grant, current_request},
 };
@@ -47,7 +48,7 @@ impl Renames {
         to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
     ) -> Result<()> {
-        self.names.wait_for_queue(&from.file).await?;
+        self.queue.wait_in_line(&from.file).await?;
         // The copy and the removal name this version, so the store has the last word either way.
         let status = match self.names.is_just_saved(number, &from.file) {
             true => status.clone(),
@@ -121,22 +122,18 @@ impl Renames {
         renamer: ProcessTask,
     ) -> Result<()> {
         draft.detect_mapped_writes().await?;
-        let permit = self.names.queue_permit(&to.file).await;
-        let is_local = || permit.is_some() && is_local_rename(draft, to);
-        let _lock = self.names.lock_in_order(draft, is_local).await?;
+        let (_lock, place) = self.queue.enter_rename(draft, to).await?;
         if draft.is_abandoned() {
             return Err(abandoned());
         }
-        if is_local() {
-            Box::pin(self.rename_locally(draft, from, to, only_if)).await?;
-            match permit.filter(|_| draft.is_queued()) {
-                Some(permit) => draft.keep_permit(&permit),
-                None => self.saves.reclaim_name(draft).await,
-            }
-            return Ok(());
+        let RenamePlace::Queue(permit) = place else {
+            return self.rename_in_store(draft, from, to, only_if, renamer).await;
+        };
+        Box::pin(self.rename_locally(draft, from, to, only_if)).await?;
+        if !draft.keep_permit(&permit) {
+            self.saves.reclaim_name(draft).await;
         }
-        drop(permit);
-        self.rename_in_store(draft, from, to, only_if, renamer).await
+        Ok(())
     }
 
     /// The caller holds the draft's operation lock.

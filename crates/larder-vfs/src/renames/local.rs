@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Renames a file that the store does not have yet, without a request. With write-back, a rename
+//! Renames a file that the store does not have yet, without a request. Such a rename
 //! does not `publish` its file: the upload stays in the queue, or is left to the close.
 
 use std::sync::Arc;
@@ -13,11 +13,6 @@ use crate::{
     names::EntryLocation,
     request::{current_grant, current_request},
 };
-
-/// Returns whether `draft` can move to `to` without a request.
-pub(super) fn is_local_rename(draft: &Draft, to: &EntryLocation<'_>) -> bool {
-    draft.is_local() && to.drafts.get(&to.file).is_none_or(|it| it.may_be_superseded_by(draft))
-}
 
 impl Renames {
     /// The caller holds the draft's operation lock.

@@ -12,8 +12,9 @@ use tokio::sync::SetOnce;
 use super::failure::warning_limit;
 use crate::{
     context::MountContext, coordinator::Coordinator, foundation::Foundation, handles::Handles,
-    kernel_caches::KernelCaches, locks::FileLocks, names::Names, rename_locks::LockGuard,
-    resolver::Resolver, saves::SavePipeline, store::Namespace, versions::Versions,
+    kernel_caches::KernelCaches, locks::FileLocks, names::Names, queue::ChangeQueue,
+    rename_locks::LockGuard, resolver::Resolver, saves::SavePipeline, store::Namespace,
+    versions::Versions,
 };
 
 /// Maximum number of open files that a rename works on concurrently.
@@ -39,6 +40,7 @@ pub(crate) struct Renames {
     pub(super) caches: Arc<KernelCaches>,
     pub(super) versions: Arc<Versions>,
     pub(super) locks: Arc<FileLocks>,
+    pub(super) queue: Arc<ChangeQueue>,
     pub(super) saves: Arc<SavePipeline>,
     pub(super) resolver: Arc<Resolver>,
     /// The locks of the copied directories whose inodes a previous process may not have moved.
@@ -56,8 +58,9 @@ impl Renames {
         foundation: &Foundation,
         versions: &Arc<Versions>,
         locks: &Arc<FileLocks>,
-        saves: &Arc<SavePipeline>,
         resolver: &Arc<Resolver>,
+        queue: &Arc<ChangeQueue>,
+        saves: &Arc<SavePipeline>,
     ) -> Arc<Self> {
         let Foundation { context, namespace, coordinator, names, handles } = foundation.clone();
         Arc::new(Self {
@@ -70,6 +73,7 @@ impl Renames {
             caches: Arc::clone(&versions.caches),
             versions: Arc::clone(versions),
             locks: Arc::clone(locks),
+            queue: Arc::clone(queue),
             saves: Arc::clone(saves),
             resolver: Arc::clone(resolver),
             adopted_renames: Mutex::default(),

@@ -3,13 +3,14 @@
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
-use larder_client::{LookupGrant, UploadScope};
+use larder_client::{LookupGrant, UploadScope, message::ListRequest};
 use larder_core::{Error, ErrorKind, MountName, Path, Result};
-use larder_staging::Draft;
+use larder_staging::{Draft, name_conflict};
 
 use super::bulk::BulkChanges;
 use crate::{
     context::MountContext,
+    directories::first_two,
     foundation::Foundation,
     inodes::{Inode, child_path},
     kernel_caches::{KernelCaches, SystemCall},
@@ -151,6 +152,25 @@ impl Resolver {
             && self.caches.system_call(request.task()).await == Some(SystemCall::RemoveEntry)
     }
 
+    /// Checks with the store that the name is not in use. An emptied directory that has no marker
+    /// yet counts as unused.
+    ///
+    /// Fails with `AlreadyExists` if the store has a file or directory with this name.
+    pub(crate) async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
+        let first = |prefix: &Path| ListRequest { max: 1, now: true, ..first_two(prefix) };
+        let filesystem = &self.namespace.filesystem;
+        self.names.wait_for_name(&location.file).await?;
+        // Usually no key has this prefix, so one request is enough.
+        let beginning = filesystem.list(&current_grant(), first(&location.file)).await?.page;
+        let Some(entry) = beginning.entries.first() else { return Ok(()) };
+        let inside =
+            filesystem.list(&current_grant(), first(&location.as_directory()?)).await?.page;
+        if entry.key == location.file.key || !inside.entries.is_empty() {
+            return Err(name_conflict(&location.file));
+        }
+        Ok(())
+    }
+
     /// Resolves a name in the store, including directories that exist only on this mount.
     pub(crate) async fn resolve_stored(
         &self,
@@ -174,7 +194,7 @@ impl Resolver {
 /// Resolves a name by the queued changes, if they decide it.
 fn resolve_queued(location: &EntryLocation<'_>) -> Option<Result<ResolvedEntry>> {
     let EntryLocation { drafts, directory: parent, file, .. } = location;
-    if !drafts.has_used_queues() {
+    if !drafts.staging.has_queued_names() {
         return None;
     }
     let directory = location.as_directory().ok()?;

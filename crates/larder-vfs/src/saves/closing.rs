@@ -97,10 +97,9 @@ impl SavePipeline {
         }
         let checked = draft.check_complete().and(handle.check_not_interrupted());
         if checked.is_ok() && !draft.is_interrupted() {
-            if Box::pin(self.enqueue(handle)).await? {
-                return Ok(());
-            }
-            return self.save(draft, SaveReason::Flush(handle)).await;
+            self.save(draft, SaveReason::Close(handle)).await?;
+            self.start_sender(draft);
+            return draft.wait_if_queue_is_full().await;
         }
         // Abandon the draft only if this is its last writer. Otherwise that is decided when the
         // last writer is released.

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `closing` | whether the close of a descriptor saves the file |
 //! | `release` | closing a handle, and saving a draft that has no writer |
-//! | `write_back` | queuing a closed draft, and saving it in its turn |
+//! | `turns` | the task that saves a draft in the turns of its queue |
 //! | `batching` | the permissions and times that wait for rsync's rename |
 //! | `pipeline` | the steps of a save |
 //! | `claims` | the claims that a draft needs until it is saved |
@@ -21,8 +21,8 @@ mod links;
 mod pipeline;
 mod release;
 mod state;
+mod turns;
 mod upload;
-mod write_back;
 
 pub(crate) use links::{draft_link, link_attributes};
 pub(crate) use pipeline::SaveReason;

@@ -4,7 +4,7 @@
 use std::{fmt::Debug, mem::take, pin::pin, sync::Arc};
 
 use larder_core::{Error, ErrorKind, Result};
-use larder_staging::{Draft, SaveTrigger};
+use larder_staging::{Draft, SaveTrigger, TurnKind};
 
 use super::state::SavePipeline;
 use crate::{
@@ -16,12 +16,14 @@ use crate::{
 /// Why a draft is saved.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SaveReason<'a> {
-    /// A program closes or syncs the file through this handle.
-    Flush(&'a DraftHandle),
+    /// A program closes the file through this handle.
+    Close(&'a DraftHandle),
+    /// A program syncs the file through this handle.
+    Sync(&'a DraftHandle),
     /// A program gives up an exclusive lock on the file.
     Unlock,
-    /// The file has no writer any more, and no program waits.
-    Background,
+    /// The queue sends the file, and no call waits for the outcome.
+    Turn(TurnKind),
     /// A call that no close will follow, such as `mknod` or `chmod`, has changed the file.
     Call,
     /// `truncate` has changed the file. It has locked the path but claimed nothing.
@@ -42,7 +44,7 @@ impl SavePipeline {
             let Ok(number) = self.handles.inode_of(handle) else { return Ok(()) };
             return Box::pin(self.sync_reader(number)).await;
         };
-        let save = Box::pin(self.save(&handle.draft, SaveReason::Flush(&handle)));
+        let save = Box::pin(self.save(&handle.draft, SaveReason::Sync(&handle)));
         let save = pin!(with_grant(handle.grant.clone(), save));
         let saved = self.locks.serve_change(request, Some(handle.draft.number), save).await;
         // Programs take these two kinds to mean that the file needs no syncing, and go on.
@@ -54,20 +56,23 @@ impl SavePipeline {
         })
     }
 
-    /// Saves the unsaved changes of a draft, if it has any.
+    /// Saves the unsaved changes of a draft, if it has any. A close may return before the upload.
     pub(crate) async fn save(&self, draft: &Arc<Draft>, reason: SaveReason<'_>) -> Result<()> {
-        if matches!(reason, SaveReason::Background) && draft.is_queued() {
-            return Box::pin(self.save_in_turn(draft)).await;
+        if matches!(reason, SaveReason::Turn(TurnKind::Acknowledged)) {
+            // Calls wait for this upload under their locks and claims, so it takes neither. The
+            // rename of a directory waits for it instead, and its permit keeps other nodes out.
+            Box::pin(self.upload(draft, SaveTrigger::Background)).await?;
+            Box::pin(self.save_write_time(draft, SaveTrigger::Background)).await;
+            return Ok(());
         }
-        draft.wait_for_earlier_uploads(self.recall_for_marker(draft)).await?;
-        if let SaveReason::Flush(handle) = reason
+        let entered = self.queue.enter_save(draft, matches!(reason, SaveReason::Close(_))).await;
+        let entered = entered.inspect_err(|_| _ = self.versions.forget_if_abandoned(draft))?;
+        self.recall_for_marker(draft).await.inspect_err(|_| draft.mark_failed())?;
+        if let Some(handle) = reason.handle()
             && take(&mut *handle.has_emptied.lock())
             && handle.last_writer().is_some()
         {
             draft.mark_overwritten();
-        }
-        if let SaveReason::Flush(handle) = reason {
-            self.rsync_files.record(handle);
         }
         let trigger = reason.trigger();
         let mut _path = None;
@@ -76,8 +81,15 @@ impl SavePipeline {
             _path =
                 Some(self.names.rename_locks.enter(Intent::Change, || vec![draft.path()]).await);
         }
-        if !reason.has_claim() {
+        if !reason.has_claim() && !draft.is_acknowledged() {
             claim = Box::pin(self.claim_upload(draft, trigger)).await;
+        }
+        let acknowledged = Box::pin(self.queue.acknowledge(draft, entered)).await;
+        if acknowledged.inspect_err(|_| _ = self.versions.forget_if_abandoned(draft))? {
+            return Ok(());
+        }
+        if let Some(handle) = reason.handle() {
+            self.rsync_files.record(handle);
         }
         let uploaded = Box::pin(self.upload(draft, trigger)).await;
         if uploaded.is_ok() && reason.is_final() && draft.has_upload_time() {
@@ -88,7 +100,7 @@ impl SavePipeline {
         }
         drop(claim);
         match reason {
-            SaveReason::Flush(_) | SaveReason::Unlock => {
+            SaveReason::Close(_) | SaveReason::Sync(_) | SaveReason::Unlock => {
                 uploaded?;
                 self.update_links(draft).await?;
                 self.mark_clean(draft);
@@ -98,11 +110,29 @@ impl SavePipeline {
                 uploaded?;
                 self.update_links(draft).await
             }
-            SaveReason::Background | SaveReason::BatchedMetadata => {
+            SaveReason::Turn(_) | SaveReason::BatchedMetadata => {
                 uploaded.or_else(|error| discard_rejected_metadata(draft, error))
             }
             SaveReason::Recall | SaveReason::DirectoryRename => uploaded,
         }
+    }
+
+    /// If the draft is a marker, waits for what other mounts have queued in its directory. Sets
+    /// it aside if a change there was lost, because a retry would not hear of that again.
+    async fn recall_for_marker(&self, draft: &Arc<Draft>) -> Result<()> {
+        if !draft.has_unsaved_data() {
+            return Ok(());
+        }
+        let path = draft.path();
+        let recalled = Box::pin(self.names.recall_for_marker(&path, draft.stat().length)).await;
+        if recalled.as_ref().is_err_and(Error::is_marked_permanent) {
+            draft.give_up_followers().await?;
+            draft.give_way("it is a marker, and a change in its directory has been lost");
+            // Even if the disk is too full to keep it.
+            draft.abandon_unsaved();
+            self.versions.forget_if_abandoned(draft);
+        }
+        recalled
     }
 
     /// Records that no handle of `draft` has unsaved writes, unless some came during the upload.
@@ -113,17 +143,24 @@ impl SavePipeline {
     }
 }
 
-impl SaveReason<'_> {
+impl<'a> SaveReason<'a> {
+    fn handle(self) -> Option<&'a DraftHandle> {
+        match self {
+            Self::Close(handle) | Self::Sync(handle) => Some(handle),
+            _ => None,
+        }
+    }
+
     fn trigger(self) -> SaveTrigger {
         match self {
-            Self::Background => SaveTrigger::Background,
+            Self::Turn(_) => SaveTrigger::Background,
             _ => SaveTrigger::Program,
         }
     }
 
     /// Returns whether the program has finished writing, for now.
     fn is_final(self) -> bool {
-        matches!(self, Self::Flush(_) | Self::Unlock | Self::Background)
+        matches!(self, Self::Close(_) | Self::Sync(_) | Self::Unlock | Self::Turn(_))
     }
 
     fn has_locked_path(self) -> bool {

@@ -140,7 +140,9 @@ impl SavePipeline {
     pub(crate) async fn finalize(self: Arc<Self>, draft: Arc<Draft>) {
         self.names.at_fixed_path(&draft, self.finish_links(&draft)).await;
         self.save_metadata(&draft).await;
-        draft.save_in_background(|| self.save(&draft, SaveReason::Background)).await;
+        if let Some(sender) = draft.sender() {
+            self.send(&draft, sender).await;
+        }
         let end = async {
             self.names.release_name(&draft).await;
             self.versions.retire(&draft);

@@ -6,8 +6,8 @@ use std::{fmt::Debug, sync::Arc};
 use super::batching::RsyncFiles;
 use crate::{
     context::MountContext, coordinator::Coordinator, foundation::Foundation, handles::Handles,
-    kernel_caches::KernelCaches, locks::FileLocks, names::Names, store::Namespace,
-    versions::Versions,
+    kernel_caches::KernelCaches, locks::FileLocks, names::Names, queue::ChangeQueue,
+    store::Namespace, versions::Versions,
 };
 
 /// Saves the drafts of a mount.
@@ -21,6 +21,7 @@ pub(crate) struct SavePipeline {
     pub(super) caches: Arc<KernelCaches>,
     pub(super) versions: Arc<Versions>,
     pub(super) locks: Arc<FileLocks>,
+    pub(super) queue: Arc<ChangeQueue>,
     pub(super) rsync_files: RsyncFiles,
 }
 
@@ -30,6 +31,7 @@ impl SavePipeline {
         caches: &Arc<KernelCaches>,
         versions: &Arc<Versions>,
         locks: &Arc<FileLocks>,
+        queue: &Arc<ChangeQueue>,
     ) -> Arc<Self> {
         let Foundation { context, namespace, coordinator, names, handles } = foundation.clone();
         Arc::new(Self {
@@ -41,6 +43,7 @@ impl SavePipeline {
             caches: Arc::clone(caches),
             versions: Arc::clone(versions),
             locks: Arc::clone(locks),
+            queue: Arc::clone(queue),
             rsync_files: RsyncFiles::default(),
         })
     }

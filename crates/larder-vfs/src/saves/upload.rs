@@ -73,7 +73,7 @@ impl SavePipeline {
             // access key with that user's name is granted permission.
             let reason = "the user who wrote it no longer has permission to write there";
             if trigger == SaveTrigger::Background
-                && (draft.is_queued() || !draft.has_only_metadata_changes())
+                && (draft.is_acknowledged() || !draft.has_only_metadata_changes())
                 && draft.give_up_followers().await.is_ok()
                 && draft.keep_aside(reason)
             {

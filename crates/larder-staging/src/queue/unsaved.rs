@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a barrier covers on a running FUSE mount: its queued changes, its closed files that the
-//! store lacks, and its losses.
+//! What a barrier covers on a running FUSE mount: the entries of its queues, and its losses.
 
 use std::sync::Arc;
 
@@ -12,11 +11,8 @@ use larder_core::{
     request::{Wait, waiting},
 };
 
-use super::{
-    order::is_marker,
-    queue::{EntryId, UploadQueue},
-};
-use crate::{draft::Draft, drafts::Drafts, staging::Staging};
+use super::{entries::EntryId, order::is_marker, upload_queue::UploadQueue};
+use crate::{draft::DraftState, drafts::Drafts, staging::Staging};
 
 impl Staging {
     /// Tells the other nodes, in the background, that a change is stranded here.
@@ -33,15 +29,12 @@ impl UnsavedChanges for Drafts {
         let mut drafts = self.all();
         drafts.retain(|it| barrier.covers(&it.path(), it.location.as_deref()));
         let mut entries = self.staging.names.covered_by(barrier);
-        for (queue, ids) in drafts.iter().filter_map(|it| it.queue_entries()) {
-            entries.extend(ids.into_iter().map(|id| (Arc::clone(&queue), id)));
+        for state in drafts.iter().map(|it| it.lock()).filter(|it| is_covered(it, barrier.kind)) {
+            entries.extend(state.entries.tickets().map(|it| (Arc::clone(&it.queue), it.id)));
         }
         let queues = group_by_queue(entries);
-        let queued = join_all(queues.iter().map(|(queue, ids)| queue.wait_for(ids)));
-        waiting(Wait::Store, queued).await.into_iter().collect::<Result<()>>()?;
-        drafts.retain(|it| is_awaited(it, barrier.kind));
-        let closed = join_all(drafts.iter().map(|it| it.wait_until_saved()));
-        waiting(Wait::Store, closed).await.into_iter().collect()
+        let ended = join_all(queues.iter().map(|(queue, ids)| queue.wait_for(ids)));
+        waiting(Wait::Store, ended).await.into_iter().collect()
     }
 
     async fn report_losses(&self, barrier: &Barrier) -> Result<()> {
@@ -53,23 +46,24 @@ impl UnsavedChanges for Drafts {
         let failed = self.all().into_iter().filter(|it| it.lock().is_stranded());
         let mut paths = Vec::from_iter(failed.map(|it| Some(it.path())));
         paths.extend(self.staging.losses.paths());
-        if self.staging.queues.mounts().iter().any(|it| {
-            self.staging.filesystem.mount(it).is_err() && self.staging.has_queued_files(it)
-        }) {
+        let mounts = self.staging.queues.with_acknowledged_changes();
+        if mounts.iter().any(|it| self.staging.filesystem.mount(it).is_err()) {
             paths.push(None);
         }
         Ok(paths.into_iter().map(|path| StrandedChange { path }).collect())
     }
 }
 
-/// Returns whether a barrier waits for a draft outside the upload queues.
-fn is_awaited(draft: &Draft, kind: BarrierKind) -> bool {
-    let state = draft.lock();
-    if matches!(kind, BarrierKind::Marker(_) | BarrierKind::Removal) {
+/// Returns whether a barrier waits for the entries of a draft.
+fn is_covered(state: &DraftState, kind: BarrierKind) -> bool {
+    match kind {
+        _ if state.is_acknowledged() => true,
         // The markers of two nodes must not wait for each other.
-        return state.is_stranded() && !is_marker(state.path.key.as_str(), state.stat.length);
+        BarrierKind::Marker(_) | BarrierKind::Removal => {
+            state.is_stranded() && !is_marker(state.path.key.as_str(), state.stat.length)
+        }
+        _ => kind.awaits_closed_files(),
     }
-    kind.awaits_closed_files() && state.is_overdue_or_closed()
 }
 
 fn group_by_queue(

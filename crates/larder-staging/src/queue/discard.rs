@@ -4,22 +4,20 @@
 //! A removal, an overwrite or a marker was acknowledged on the condition that the earlier uploads
 //! reach the store first. Without them it could remove the last checkpoint, or announce one that is
 //! incomplete. So a removal is dropped, and a file is set aside. The next barrier reports both.
+//! A call that is still waiting for its turn fails.
 //!
 //! The followers end before the upload does, so that a crash in between releases none of them.
 
 use larder_core::Result;
 
+use super::upload_queue::FOLLOWS_LOST_UPLOAD;
 use crate::draft::Draft;
-
-/// Why a follower is given up.
-pub(super) const FOLLOWS_LOST_UPLOAD: &str =
-    "it had to wait for an earlier file, whose upload was given up";
 
 impl Draft {
     /// Tries the upload of a queued draft, and returns whether the store rejects it for good.
     pub async fn is_rejected(&self) -> bool {
         self.wait_for_upload().await.is_err()
-            && self.lock().queued.first().is_some_and(|it| it.ticket.is_rejected())
+            && self.lock().entries.closes().first().is_some_and(|it| it.ticket.is_rejected())
     }
 
     /// Returns whether the draft's upload would replace a stored file.
@@ -32,7 +30,7 @@ impl Draft {
     ///
     /// Fails with `Unavailable` if one of them can't be set aside.
     pub async fn give_up_followers(&self) -> Result<()> {
-        match self.queue_entries().filter(|_| self.has_unsaved_data()) {
+        match self.acknowledged_entries().filter(|_| self.has_unsaved_data()) {
             Some((queue, ids)) => queue.wait_for(&queue.cancel_followers(ids[0])).await,
             None => Ok(()),
         }
@@ -40,7 +38,7 @@ impl Draft {
 
     /// Sets the draft aside, and fails, if it is such a follower.
     pub(crate) fn check_not_cancelled(&self) -> Result<()> {
-        let is_cancelled = self.lock().queued.iter().any(|it| it.ticket.is_cancelled());
+        let is_cancelled = self.lock().entries.closes().iter().any(|it| it.ticket.is_cancelled());
         if is_cancelled { Err(self.give_way(FOLLOWS_LOST_UPLOAD)) } else { Ok(()) }
     }
 }

@@ -1,28 +1,46 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How a new directory or a removal enters its upload queue, changes there, and leaves it.
+//! How a new directory or a removal enters its queue, changes there, and leaves it.
 //!
 //! A directory's marker reaches the store before anything below it. So while it is queued, the
 //! store has no entry of that directory.
 
 use std::sync::Arc;
 
-use larder_client::{Caller, QueuePermit, UploadScope};
-use larder_core::{Attributes, Error, Path, Result, TaskKind, UnixMillis, background::standby};
+use larder_client::{Caller, Grant, QueuePermit, UploadScope};
+use larder_core::{Attributes, Error, Path, Result, TaskKind, UnixMillis};
 
 use super::{
-    discard::FOLLOWS_LOST_UPLOAD,
+    entries::QueuePlace,
     name_table::{NameChange, NameRecord, QueuedName},
-    queue::{EntryId, QueuePlace},
+    order::Order,
+    retry::FailedAttempt,
+    upload_queue::{FOLLOWS_LOST_UPLOAD, Sender},
 };
 use crate::{
-    save::BACKGROUND_BACKOFF,
     staging::{Staging, remove},
     writer::user_of,
 };
 
 impl Staging {
-    /// Queues a change that `caller` makes. Waits for the store only if the queue is full.
-    pub async fn queue_name(
+    /// Makes a change of a name. With `permits`, this returns as soon as the change is recorded,
+    /// unless the queue is full. Without, it returns when the store has the change.
+    pub async fn change_name(
+        self: &Arc<Self>,
+        grant: &Grant,
+        path: &Path,
+        change: NameChange,
+        permits: Option<Vec<QueuePermit>>,
+    ) -> Result<()> {
+        if let Some(permits) = permits {
+            return self.acknowledge_name(grant, path, change, permits).await;
+        }
+        let discards_data = matches!(change, NameChange::RemoveFile(_));
+        let order = if discards_data { Order::AfterUploads } else { Order::Any };
+        self.wait_in_line(&path.mount, order).await?;
+        self.send_name(grant, path, &change, None).await
+    }
+
+    async fn acknowledge_name(
         self: &Arc<Self>,
         caller: &Caller,
         path: &Path,
@@ -41,7 +59,7 @@ impl Staging {
             system: self.boot_id().to_owned(),
             user: user_of(caller),
         };
-        let id = {
+        {
             let mut names = self.names.0.write();
             if names.contains_key(path) {
                 return Err(Error::stale(format!("another change of {path} is queued")));
@@ -50,14 +68,18 @@ impl Staging {
             record.write(&file)?;
             let name = QueuedName::new(&queue, record, file);
             name.ticket.keep(permits);
-            names.entry(path.clone()).or_insert(name).ticket.id
-        };
-        self.spawn_change(path.clone(), id);
+            self.start_sender(names.entry(path.clone()).or_insert(name));
+        }
         if self.is_full(&queue) {
             self.wait_for_names(UploadScope::Name(path)).await
         } else {
             Ok(())
         }
+    }
+
+    /// Returns whether any new directory or removal is queued.
+    pub fn has_queued_names(&self) -> bool {
+        !self.names.is_empty()
     }
 
     /// Returns the attributes of `directory` if its marker is queued.
@@ -143,38 +165,32 @@ impl Staging {
     pub fn resume_names(self: &Arc<Self>, permits_of: impl Fn(&Path) -> Vec<QueuePermit>) {
         for (path, name) in self.names.0.read().iter() {
             name.ticket.keep(permits_of(path));
-            self.spawn_change(path.clone(), name.ticket.id);
+            self.start_sender(name);
         }
     }
 
-    fn spawn_change(self: &Arc<Self>, path: Path, id: EntryId) {
-        TaskKind::Upload.spawn_on(&self.runtime, Arc::clone(self).send_change(path, id));
+    fn start_sender(self: &Arc<Self>, name: &QueuedName) {
+        let Some(sender) = name.ticket.sender() else { return };
+        let send = Arc::clone(self).send_in_turns(name.record.path.clone(), sender);
+        TaskKind::Upload.spawn_on(&self.runtime, send);
     }
 
-    /// Sends a change in its turn, until it has ended.
-    async fn send_change(self: Arc<Self>, path: Path, id: EntryId) {
-        let queue = self.queue_of(&path.mount);
-        let mut failures = 0;
-        while let Some(turn) = queue.wait_for_turn(id).await
-            && let Some((record, was_in_doubt)) = self.names.begin_attempt(&path, id)
+    async fn send_in_turns(self: Arc<Self>, path: Path, sender: Sender) {
+        while let Some(turn) = sender.next_turn().await
+            && let Some((record, was_in_doubt)) = self.names.begin_attempt(&path, sender.id())
         {
             if turn.is_cancelled() {
                 return self.end_change(&path, &Err(Error::stale(FOLLOWS_LOST_UPLOAD)));
             }
-            let applied = self.apply(&record).await;
-            let error = match applied {
+            let error = match self.apply(&record).await {
                 Err(error) if record.change.is_retried_after(&error) => error,
                 ended => return self.end_change(&path, &ended),
             };
             tracing::warn!(%path, %error, "a queued change has failed; will retry");
             if let Some(name) = self.names.0.write().get_mut(&path) {
                 name.may_be_applied = was_in_doubt || error.is_transient();
-                name.failure = Some(error.to_string());
             }
-            turn.finish(path.clone(), &Err(error));
-            let delay = BACKGROUND_BACKOFF.base_delay(failures);
-            standby(self.filesystem.clock().timeout(delay, queue.wait_for_demand(id))).await;
-            failures += 1;
+            turn.fail(FailedAttempt { path: path.clone(), changes: 0, error });
         }
     }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The waits for the queued changes in a scope, and the limits of a queue.
+//! The waits for a turn and for the acknowledged changes in a scope, and the limits of a queue.
 //!
-//! A queued upload takes no lock but that of its draft. So a call may wait under any other.
+//! An acknowledged upload takes no lock but that of its draft. So a call may wait under any other.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use larder_core::{
 };
 use rustix::process::{Resource, getrlimit};
 
-use super::queue::UploadQueue;
+use super::{order::Order, upload_queue::UploadQueue};
 use crate::{draft::Draft, drafts::Drafts, staging::Staging};
 
 /// Beyond these limits of a queue, a call waits for its own change.
@@ -24,16 +24,25 @@ const AGE_MAX: Duration = Duration::from_secs(300);
 const DESCRIPTORS_DIVISOR: u64 = 8;
 
 impl Staging {
-    /// Has all changes that are queued on `mount` sent to the store, and waits until the store has
-    /// them.
+    /// Waits for the turn of a change that its caller sends.
     ///
-    /// Fails with `Unavailable` if one of the changes fails.
-    pub async fn wait_for_queue(&self, mount: &MountName) -> Result<()> {
-        let Some(queue) = self.queues.get(mount) else { return Ok(()) };
-        Box::pin(waiting(Wait::Store, queue.wait_for_all())).await
+    /// Fails with `Unavailable` if an upload fails that it must follow. The error is permanent if
+    /// that upload was given up.
+    pub async fn wait_in_line(&self, mount: &MountName, order: Order) -> Result<()> {
+        let queue = self.queues.get(mount).filter(|_| self.must_wait(mount, order));
+        let Some(queue) = queue else { return Ok(()) };
+        Box::pin(waiting(Wait::Store, queue.wait_in_line())).await
     }
 
-    /// Like [`Self::wait_for_queue`], for the new directories and the removals in `scope`.
+    /// Returns whether [`Self::wait_in_line`] would have to wait.
+    pub fn must_wait(&self, mount: &MountName, order: Order) -> bool {
+        let has_uploads = || self.queues.get(mount).is_some_and(|it| it.size().entries > 0);
+        order == Order::AfterUploads && has_uploads()
+    }
+
+    /// Waits until the store has the new directories and the removals in `scope`.
+    ///
+    /// Fails with `Unavailable` if one of them fails.
     pub async fn wait_for_names(&self, scope: UploadScope<'_>) -> Result<()> {
         let Some(queue) = self.queues.get(scope.mount()) else { return Ok(()) };
         Box::pin(waiting(Wait::Store, queue.wait_for(&self.names.select(scope)))).await
@@ -42,11 +51,6 @@ impl Staging {
     /// Fails once if a change at or below `top` has been given up.
     pub fn report_losses(&self, top: &Path) -> Result<()> {
         self.losses.report(&self.filesystem.barrier_at(top)?)
-    }
-
-    /// Returns whether any change is queued on `mount`.
-    pub fn has_queued_files(&self, mount: &MountName) -> bool {
-        self.queues.get(mount).is_some_and(|it| it.size().entries > 0)
     }
 
     pub(super) fn queue_of(&self, mount: &MountName) -> Arc<UploadQueue> {
@@ -64,9 +68,11 @@ impl Staging {
 }
 
 impl Drafts {
-    /// Returns a file on `mount` whose upload has failed, and that no queue has.
+    /// Returns a file on `mount` whose save has failed.
     pub fn overdue_on(&self, mount: &MountName) -> Option<Path> {
-        let mut drafts = self.all().into_iter().filter(|it| it.is_overdue() && !it.is_queued());
+        self.staging.queues.get(mount).filter(|it| it.has_unacknowledged())?;
+        let mut drafts =
+            self.all().into_iter().filter(|it| it.is_overdue() && !it.is_acknowledged());
         drafts.find_map(|it| Some(it.path()).filter(|path| path.mount == *mount))
     }
 
@@ -90,11 +96,11 @@ impl Drafts {
 impl QueuedUploads for Drafts {
     async fn wait_for(&self, scope: UploadScope<'_>) -> Result<()> {
         let Some(queue) = self.staging.queues.get(scope.mount()) else { return Ok(()) };
-        if let UploadScope::Mount(mount) = scope {
-            return self.staging.wait_for_queue(mount).await;
+        if matches!(scope, UploadScope::Mount(_)) {
+            return waiting(Wait::Store, queue.wait_for_all()).await;
         }
         let mut ids = self.staging.names.select(scope);
-        let entries = self.select(scope).into_iter().filter_map(|it| it.queue_entries());
+        let entries = self.select(scope).into_iter().filter_map(|it| it.acknowledged_entries());
         ids.extend(entries.flat_map(|(_, ids)| ids));
         waiting(Wait::Store, queue.wait_for(&ids)).await
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A queued change of a name: its record in the staging directory, and its request to the store.
+//! A change of a name: its record in the staging directory, and its request to the store.
 
 use std::{
     fs,
@@ -14,16 +14,16 @@ use larder_client::{
     waiting::{WaitingFile, WaitingState},
     write::{Precondition, WriteRequest},
 };
-use larder_core::{Attributes, Error, ErrorKind, Key, Path, Result, UnixMillis, Validator};
+use larder_core::{
+    Attributes, Error, ErrorKind, Key, Path, Result, RetryPolicy, UnixMillis, Validator,
+};
 
 use super::{
     name_table::{NameChange, NameRecord},
+    retry::is_permanent,
     times::{CLOCK_SKEW_MAX, PERMIT_AGE_MAX, is_written_after, is_written_before},
 };
-use crate::{
-    staging::{Staging, failed},
-    upload::is_permanent,
-};
+use crate::staging::{Staging, failed};
 
 /// The file extension of a record.
 pub(super) const NAME_RECORD: &str = "name";
@@ -60,7 +60,7 @@ impl Staging {
         Ok(files)
     }
 
-    /// Makes a change in the store. A repeat has no further effect.
+    /// Makes an acknowledged change in the store. A repeat has no further effect.
     pub(super) async fn apply(&self, record: &NameRecord) -> Result<()> {
         let NameRecord { path, change, .. } = record;
         let location = self.location_of(path);
@@ -74,13 +74,34 @@ impl Staging {
         if time + PERMIT_AGE_MAX <= self.now() {
             self.check_not_overtaken(record).await?;
         }
-        let grant = self.grant_of(record.user);
-        match change {
-            NameChange::CreateDirectory(attributes) => {
-                self.put_marker(&grant, path, attributes).await
+        self.send_name(&self.grant_of(record.user), path, change, Some(time)).await
+    }
+
+    /// Sends the request of a change. If that was `acknowledged` at some time, what other clients
+    /// have done since stays.
+    pub(super) async fn send_name(
+        &self,
+        grant: &Grant,
+        path: &Path,
+        change: &NameChange,
+        acknowledged: Option<SystemTime>,
+    ) -> Result<()> {
+        match (change, acknowledged) {
+            (NameChange::CreateDirectory(marker), None) => {
+                self.put_marker(grant, path, marker, Precondition::Absent).await
             }
-            NameChange::RemoveFile(seen) => self.remove_older(&grant, path, seen, time).await,
-            NameChange::RemoveDirectory => self.filesystem.remove(&grant, path.clone()).await,
+            (NameChange::CreateDirectory(marker), Some(_)) => {
+                match self.put_marker(grant, path, marker, Precondition::Unique).await {
+                    Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+                    put => put,
+                }
+            }
+            (NameChange::RemoveFile(Some(seen)), Some(time)) => {
+                self.remove_older(grant, path, seen, time).await
+            }
+            (NameChange::RemoveFile(_) | NameChange::RemoveDirectory, _) => {
+                self.filesystem.remove(grant, path.clone()).await
+            }
         }
     }
 
@@ -108,20 +129,25 @@ impl Staging {
         }
     }
 
-    /// If another client has made the directory, its marker stays.
-    async fn put_marker(&self, grant: &Grant, path: &Path, attributes: &Attributes) -> Result<()> {
-        let request = WriteRequest {
-            path: path.clone(),
-            length: 0,
-            body: Box::pin(stream::empty()),
-            attributes: attributes.clone(),
-            only_if: Some(Precondition::Unique),
-            is_bulk: false,
+    async fn put_marker(
+        &self,
+        grant: &Grant,
+        path: &Path,
+        attributes: &Attributes,
+        only_if: Precondition,
+    ) -> Result<()> {
+        let write = || {
+            let request = WriteRequest {
+                path: path.clone(),
+                length: 0,
+                body: Box::pin(stream::empty()),
+                attributes: attributes.clone(),
+                only_if: Some(only_if.clone()),
+                is_bulk: false,
+            };
+            self.filesystem.write(grant, request)
         };
-        match self.filesystem.write(grant, request).await {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-            _ => Ok(()),
-        }
+        RetryPolicy::THROTTLED_WRITE.retry(self.filesystem.clock(), write).await.map(drop)
     }
 
     /// Removes the file that was `seen`, or another one that the store already had at `time`,

@@ -15,7 +15,10 @@ use larder_core::{Attributes, Key, MountName, Path, UnixMillis, Validator};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
-use super::queue::{EntryId, QueuePlace, Ticket, UploadQueue};
+use super::{
+    entries::{EntryId, QueuePlace, Standing},
+    upload_queue::{Ticket, UploadQueue},
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct QueuedNames(pub(super) RwLock<BTreeMap<Path, QueuedName>>);
@@ -28,8 +31,6 @@ pub(super) struct QueuedName {
     pub(super) ticket: Ticket,
     /// Whether a request may have made the change, which can then no longer be altered.
     pub(super) may_be_applied: bool,
-    /// Why the last attempt has failed.
-    pub(super) failure: Option<String>,
 }
 
 /// A change that has no data.
@@ -38,8 +39,8 @@ pub(super) struct QueuedName {
 pub enum NameChange {
     /// Writes the marker of a new directory, with these attributes.
     CreateDirectory(Box<Attributes>),
-    /// Removes a file, unless it has changed.
-    RemoveFile(Validator),
+    /// Removes a file. It can be acknowledged early only with the version that its call has seen.
+    RemoveFile(Option<Validator>),
     /// Removes the marker of an empty directory.
     RemoveDirectory,
 }
@@ -66,8 +67,8 @@ impl NameChange {
 
 impl QueuedName {
     pub(super) fn new(queue: &Arc<UploadQueue>, record: NameRecord, file: PathBuf) -> Self {
-        let ticket = queue.insert(record.queued, 0);
-        Self { record, file, ticket, may_be_applied: false, failure: None }
+        let ticket = queue.insert(Standing::Acknowledged, record.queued);
+        Self { record, file, ticket, may_be_applied: false }
     }
 }
 
@@ -78,11 +79,12 @@ impl QueuedNames {
 
     /// Returns the entries of the status report.
     pub(crate) fn waiting(&self) -> Vec<WaitingFile> {
-        let report = |QueuedName { record, failure, .. }: &QueuedName| {
+        let report = |QueuedName { record, ticket, .. }: &QueuedName| {
+            let failure = ticket.failure();
             let state =
                 if failure.is_some() { WaitingState::Refused } else { WaitingState::Queued };
             let file = WaitingFile::new(0, Some(record.time.to_system_time()), state);
-            WaitingFile { path: Some(record.path.to_string()), why: failure.clone(), ..file }
+            WaitingFile { path: Some(record.path.to_string()), why: failure, ..file }
         };
         self.0.read().values().map(report).collect()
     }

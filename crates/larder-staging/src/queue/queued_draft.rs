@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How a draft enters its mount's upload queue, changes while it is there, and leaves it.
+//! How a close is acknowledged before its upload, and how the draft changes until then.
 
-use std::{mem::replace, ops::Range, sync::Arc, time::Duration};
+use std::{
+    mem::{replace, take},
+    ops::Range,
+};
 
 use larder_client::{Grant, QueuePermit};
 use larder_core::{
@@ -10,8 +13,11 @@ use larder_core::{
 };
 
 use super::{
-    queue::{EntryId, QueuePlace, QueuedClose, Ticket, UploadQueue, UploadTurn},
+    draft_entries::{Entered, QueuedClose},
+    entries::{QueuePlace, Standing},
+    order::Order,
     times::{PERMIT_AGE_MAX, is_written_after, is_written_before},
+    upload_queue::{FOLLOWS_LOST_UPLOAD, Ticket},
 };
 use crate::{
     change_set::EditKind,
@@ -23,10 +29,11 @@ use crate::{
 };
 
 impl Draft {
-    /// Queues a file that a program has closed. Returns `false` if it must be saved now instead.
-    pub fn enqueue(&self, permit: QueuePermit) -> bool {
+    /// Records a file that a program has closed, so that the close can return before the upload.
+    /// Returns `false` if it must wait after all.
+    pub fn acknowledge(&self, permit: QueuePermit) -> bool {
         let mut state = self.lock();
-        if state.is_queued() {
+        if state.is_acknowledged() {
             let is_recorded = self.add_appends(&mut state).is_ok();
             state.keep_permit(&permit);
             return is_recorded;
@@ -39,7 +46,7 @@ impl Draft {
         let place = self.staging.queue_of(&state.path.mount).last_place(state.is_ordered());
         self.join_queue(&mut state, place);
         if staged.put_record(&self.record(&state, Completeness::Whole)).is_err() {
-            state.queued.clear();
+            state.entries.0 = Entered::No;
             return false;
         }
         state.recorded = Some(Completeness::Whole);
@@ -49,14 +56,17 @@ impl Draft {
         true
     }
 
-    /// Gives a queued draft the permit of its directory, after a restart or a rename.
-    pub fn keep_permit(&self, permit: &QueuePermit) {
-        self.lock().keep_permit(permit);
+    /// Gives the draft the permit of its directory, after a restart or a rename. Returns `false` if
+    /// it is not acknowledged, and so has no use for one.
+    pub fn keep_permit(&self, permit: &QueuePermit) -> bool {
+        let mut state = self.lock();
+        state.keep_permit(permit);
+        state.is_acknowledged()
     }
 
-    /// Returns whether the draft waits in an upload queue, or is being uploaded from there.
-    pub fn is_queued(&self) -> bool {
-        self.lock().is_queued()
+    /// Returns whether a `close` has returned, although the store lacks its data.
+    pub fn is_acknowledged(&self) -> bool {
+        self.lock().is_acknowledged()
     }
 
     /// Returns whether the draft was queued a moment ago, so that no other node has used its name.
@@ -64,7 +74,7 @@ impl Draft {
         let state = self.lock();
         let now = self.staging.filesystem.clock().elapsed();
         let is_fresh = |it: &QueuedClose| now < it.ticket.queued_at() + PERMIT_AGE_MAX;
-        !state.target.is_late() && state.queued.first().is_some_and(is_fresh)
+        !state.target.is_late() && state.entries.closes().first().is_some_and(is_fresh)
     }
 
     /// Returns whether `found` has the version of the draft's base, but was stored after the draft
@@ -76,15 +86,10 @@ impl Draft {
             && time.is_some_and(|it| is_written_after(found, it.to_system_time()))
     }
 
-    /// Waits until the queued draft may be uploaded. Returns `None` if it leaves the queue first.
-    pub async fn wait_for_turn(&self) -> Option<UploadTurn> {
-        let (queue, ids) = self.queue_entries()?;
-        queue.wait_for_turn(ids[0]).await
-    }
-
     /// Waits for the upload of the draft if its queue is over a limit.
     pub async fn wait_if_queue_is_full(&self) -> Result<()> {
-        let is_full = self.queue_entries().is_some_and(|(queue, _)| self.staging.is_full(&queue));
+        let is_full =
+            self.acknowledged_entries().is_some_and(|(queue, _)| self.staging.is_full(&queue));
         if is_full { self.wait_for_upload().await } else { Ok(()) }
     }
 
@@ -93,7 +98,7 @@ impl Draft {
     /// Fails with `Stale` if the draft is set aside instead, and with `Unavailable` if it stays
     /// queued.
     pub async fn wait_for_upload(&self) -> Result<()> {
-        let Some((queue, ids)) = self.queue_entries() else { return Ok(()) };
+        let Some((queue, ids)) = self.acknowledged_entries() else { return Ok(()) };
         waiting(Wait::Store, queue.wait_for(&ids)).await?;
         if self.is_abandoned() {
             let path = self.path();
@@ -103,20 +108,26 @@ impl Draft {
         Ok(())
     }
 
-    /// Waits for the queued uploads that a save outside the queue must not overtake: first the
-    /// uploads of this mount, and then `others`. If an upload fails, the save fails too.
-    pub async fn wait_for_earlier_uploads(
-        &self,
-        others: impl Future<Output = Result<()>>,
-    ) -> Result<()> {
+    /// Waits for the turn of a save that its caller sends. That comes after the draft's own
+    /// acknowledged upload, and after the earlier ones if the draft is ordered.
+    ///
+    /// Fails if one of those does. The save then counts as failed.
+    pub async fn wait_for_turn(&self) -> Result<()> {
         self.wait_for_upload().await?;
-        let earlier = async {
-            if self.has_unsaved_data() && self.lock().is_ordered() {
-                self.staging.wait_for_queue(&self.path().mount).await?;
-            }
-            others.await
+        if !(self.has_unsaved_data() && self.lock().is_ordered()) {
+            return Ok(());
+        }
+        let error = match self.staging.wait_in_line(&self.path().mount, Order::AfterUploads).await {
+            Ok(()) => return Ok(()),
+            Err(error) => error,
         };
-        earlier.await.inspect_err(|_| self.lock().target.apply(TargetEvent::Failed))
+        self.mark_failed();
+        Err(if error.is_marked_permanent() { self.give_way(FOLLOWS_LOST_UPLOAD) } else { error })
+    }
+
+    /// Records that a save has failed before its upload.
+    pub fn mark_failed(&self) {
+        self.lock().target.apply(TargetEvent::Failed);
     }
 
     /// Returns whether the store knows nothing of the draft, and no queued change waits for it.
@@ -126,25 +137,27 @@ impl Draft {
         let is_free = |it: &QueuedClose| !it.ticket.has_follower(&[]);
         !state.target.may_be_stored()
             && !state.has_dropped_parts()
-            && state.queued.first().is_none_or(is_free)
+            && state.entries.closes().first().is_none_or(is_free)
     }
 
     /// Returns whether the upload of this draft can be dropped, because `other` takes its place.
     /// That must be queued itself, or a crash could lose both.
     pub fn may_be_superseded_by(&self, other: &Self) -> bool {
-        let Some((_, successors)) = other.queue_entries() else { return !self.is_queued() };
+        let Some((_, successors)) = other.acknowledged_entries() else {
+            return !self.is_acknowledged();
+        };
         let state = self.lock();
         let is_untried = state.target.attempt().is_none() && !state.target.is_late();
         let is_free =
             |it: &Ticket| (is_untried || it.is_rejected()) && !it.has_follower(&successors);
-        state.queued.first().is_none_or(|it| is_free(&it.ticket))
+        state.entries.closes().first().is_none_or(|it| is_free(&it.ticket))
     }
 
     /// Takes over the time that `superseded` has waited. Otherwise a file that is replaced again
     /// and again would never be uploaded.
     pub fn inherit_delay(&self, superseded: &Self) {
-        let time = superseded.lock().queued.first().map(|it| it.ticket.queued_at());
-        if let Some((own, time)) = self.lock().queued.first().zip(time) {
+        let time = superseded.lock().entries.closes().first().map(|it| it.ticket.queued_at());
+        if let Some((own, time)) = self.lock().entries.closes().first().zip(time) {
             own.ticket.backdate(time);
         }
     }
@@ -165,14 +178,14 @@ impl Draft {
         let old_path = replace(&mut state.path, path);
         let old_user = replace(&mut state.user, user_of(renamer));
         state.target.apply(TargetEvent::RenamedLocally(name));
-        if state.is_queued() {
+        if state.is_acknowledged() {
             state.target.apply(TargetEvent::Named);
         }
         let last_place = |it: &QueuedClose| QueuePlace {
             supersedes,
             ..it.ticket.queue.last_place(state.is_ordered())
         };
-        let places = Vec::from_iter(state.queued.iter().map(last_place));
+        let places = Vec::from_iter(state.entries.closes().iter().map(last_place));
         if let (DataSource::Staged(staged), Some(completeness)) = (&state.source, state.recorded)
             && let Err(error) = staged.put_record(&DraftRecord {
                 queued: places.first().copied(),
@@ -184,7 +197,7 @@ impl Draft {
             state.user = old_user;
             return Err(error);
         }
-        state.queued.iter().zip(places).for_each(|(it, place)| it.ticket.move_to(place));
+        state.entries.closes().iter().zip(places).for_each(|(it, place)| it.ticket.move_to(place));
         state.restart_streaming();
         Ok(())
     }
@@ -199,7 +212,7 @@ impl Draft {
     /// That follows a stale negative lookup. If so, the draft becomes ordered.
     pub(crate) fn overwrites_older(&self, found: &FileStatus) -> bool {
         let state = self.lock();
-        let Some(QueuedClose { ticket, .. }) = state.queued.first() else { return false };
+        let Some(QueuedClose { ticket, .. }) = state.entries.closes().first() else { return false };
         let waited = self.staging.filesystem.clock().elapsed().saturating_sub(ticket.queued_at());
         let is_newer =
             state.target.began_empty() && is_written_before(found, self.staging.now() - waited);
@@ -209,38 +222,17 @@ impl Draft {
         is_newer
     }
 
-    /// Waits for `time` after a failed upload, or until somebody needs the draft. Returns whether
-    /// it is needed.
-    pub(crate) async fn back_off(&self, time: Duration) -> bool {
-        let clock = self.staging.filesystem.clock();
-        let Some((queue, ids)) = self.queue_entries() else {
-            return clock.timeout(time, self.wait_for_retry_demand()).await.is_some();
-        };
-        clock.timeout(time, queue.wait_for_demand(ids[0])).await.is_some()
-    }
-
+    /// Gives the draft an acknowledged entry at `place`.
     pub(crate) fn join_queue(&self, state: &mut DraftState, place: QueuePlace) {
+        let mut closes = match take(&mut state.entries.0) {
+            Entered::Acknowledged(closes) => closes,
+            Entered::No | Entered::Overdue(_) => Vec::new(),
+        };
         let length = state.stat.length;
-        let added = length.saturating_sub(state.queued.last().map_or(0, |it| it.length));
-        let ticket = self.staging.queue_of(&state.path.mount).insert(place, added);
-        state.queued.push(QueuedClose { ticket, changes: state.bytes.made, length });
-    }
-
-    /// Ends the entries whose data the store has, or will never get. Every unlock calls this.
-    pub(crate) fn leave_queue_if_done(&self, state: &mut DraftState) {
-        if !state.is_queued() {
-            return;
-        }
-        let DraftState { queued, phase, bytes, metadata, .. } = state;
-        queued
-            .retain(|it| phase.is_linked() && (bytes.saved < it.changes || !metadata.are_saved()));
-    }
-
-    /// Returns the draft's queue, and its entries there: at least one.
-    pub(super) fn queue_entries(&self) -> Option<(Arc<UploadQueue>, Vec<EntryId>)> {
-        let state = self.lock();
-        let queue = Arc::clone(&state.queued.first()?.ticket.queue);
-        Some((queue, state.queued.iter().map(|it| it.ticket.id).collect()))
+        let ticket = self.staging.queue_of(&state.path.mount).insert(Standing::Acknowledged, place);
+        ticket.add_bytes(length.saturating_sub(closes.last().map_or(0, |it| it.length)));
+        closes.push(QueuedClose { ticket, changes: state.bytes.made, length });
+        state.entries.0 = Entered::Acknowledged(closes);
     }
 
     /// A backing file can change at any time, and one with dropped parts can't be recovered. After
@@ -249,7 +241,7 @@ impl Draft {
         let is_tried = state.target.is_late() || state.target.attempt().is_some();
         matches!(state.phase, Phase::Creating | Phase::Linked)
             && !state.bytes.are_saved()
-            && !(is_tried || state.is_saving_in_background || state.is_incomplete())
+            && !(is_tried || state.is_incomplete())
             && !(staged.has_dropped_parts() || staged.is_backing())
             && !state.has_lost_name()
             && self.check_not_lost(state).is_ok()
@@ -258,8 +250,9 @@ impl Draft {
     /// Includes what was appended since the last close. If an upload has begun without it, that
     /// must still end the earlier entry, or a barrier could wait for a busy log forever.
     fn add_appends(&self, state: &mut DraftState) -> Result<()> {
-        let DraftState { queued, bytes, stat, target, .. } = state;
-        let Some(last) = queued.last_mut().filter(|it| it.changes < bytes.made) else {
+        let DraftState { entries, bytes, stat, target, .. } = state;
+        let Entered::Acknowledged(closes) = &mut entries.0 else { return Ok(()) };
+        let Some(last) = closes.last_mut().filter(|it| it.changes < bytes.made) else {
             return Ok(());
         };
         if target.own_attempt().is_some_and(|sent| sent.length >= last.length) {
@@ -277,24 +270,20 @@ impl Draft {
 impl DraftState {
     /// The permit keeps other nodes from the name, so the claim of its creation ends.
     fn keep_permit(&mut self, permit: &QueuePermit) {
-        for QueuedClose { ticket, .. } in &self.queued {
-            ticket.keep(vec![permit.clone()]);
+        self.entries.closes().iter().for_each(|it| it.ticket.keep(vec![permit.clone()]));
+        if self.is_acknowledged() {
             self.name_claim = None;
         }
     }
 
-    pub(crate) fn is_queued(&self) -> bool {
-        !self.queued.is_empty()
-    }
-
     pub(crate) fn queue_place(&self) -> Option<QueuePlace> {
-        self.queued.first().map(|it| it.ticket.place())
+        self.entries.closes().first().map(|it| it.ticket.place())
     }
 
     /// Returns whether the draft is queued, and no earlier upload holds it back. A rename may have
     /// changed that since its turn came.
     pub(crate) fn is_due_in_queue(&self) -> bool {
-        self.queued.first().is_some_and(|it| !it.ticket.is_blocked())
+        self.entries.closes().first().is_some_and(|it| !it.ticket.is_blocked())
     }
 
     /// Returns whether a change must wait for the draft's upload. An append to an ordered file
