@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Connects a node's locks, claims and queues to its cluster, and says why some locks fail.
+//! Connects a node's locks, claims and unsaved data to its cluster, and says why some locks fail.
 
 use std::{
     collections::BTreeMap,
@@ -19,12 +19,11 @@ use larder_core::{Clock, MountName, Random, Result, TaskKind};
 use parking_lot::Mutex;
 
 use crate::{
-    drafts::DraftExchange,
     environment::Environment,
     file_locks::{node::NodeLocks, session::Session, survey::Survey},
     names::{Members, NameService},
     protocol::{Envelope, LockHost, Message, NodeMessage, Reply, decode, encode},
-    queues::QueueExchange,
+    unsaved::UnsavedExchange,
 };
 
 /// How many locks of one node are listed. They must fit in one message.
@@ -45,8 +44,7 @@ pub struct LockService {
     /// The names of the mounts whose locks the user has made local.
     local_mounts: OnceLock<Vec<String>>,
     names: NameService,
-    drafts: OnceLock<Arc<DraftExchange>>,
-    queues: OnceLock<Arc<QueueExchange>>,
+    unsaved: OnceLock<Arc<UnsavedExchange>>,
     mounts: Mutex<Vec<Weak<dyn ProgramLocks>>>,
 }
 
@@ -56,9 +54,7 @@ impl LockService {
         let new = || Arc::new(Environment::new(host, clock, random));
         let members = Arc::new(Members::new(Arc::clone(self.environment.get_or_init(new))));
         let claims = self.names.connect(&members);
-        let queues = || Arc::new(QueueExchange::new(Arc::clone(&members), Arc::clone(&claims)));
-        self.queues.get_or_init(queues);
-        self.drafts.get_or_init(|| Arc::new(DraftExchange::new(members, claims)));
+        self.unsaved.get_or_init(|| Arc::new(UnsavedExchange::new(members, claims)));
     }
 
     /// Makes the locks on these mounts exclude only this node's programs. Only the first call has
@@ -77,14 +73,9 @@ impl LockService {
         self.local_mounts.get().is_some_and(|all| all.iter().any(|it| it == mount.as_str()))
     }
 
-    /// Returns the way to the unsaved files of other nodes, if the node is part of a cluster.
-    pub fn draft_exchange(&self) -> Option<Arc<DraftExchange>> {
-        self.drafts.get().cloned()
-    }
-
-    /// Returns the way to the upload queues of other nodes, if the node is part of a cluster.
-    pub fn queue_exchange(&self) -> Option<Arc<QueueExchange>> {
-        self.queues.get().cloned()
+    /// Returns the way to the unsaved data of other nodes, if the node is part of a cluster.
+    pub fn unsaved_exchange(&self) -> Option<Arc<UnsavedExchange>> {
+        self.unsaved.get().cloned()
     }
 
     /// Includes a FUSE mount in [`Self::list`], for as long as it exists.
@@ -139,13 +130,8 @@ impl LockService {
         if let Some(reply) = self.names.serve(&message).await {
             return reply;
         }
-        if let Some(drafts) = self.drafts.get()
-            && let Some(reply) = drafts.serve(&message).await
-        {
-            return reply;
-        }
-        if let Some(queues) = self.queues.get()
-            && let Some(reply) = queues.serve(&message).await
+        if let Some(unsaved) = self.unsaved.get()
+            && let Some(reply) = unsaved.serve(&message).await
         {
             return reply;
         }
@@ -235,12 +221,12 @@ impl NameClaims for LockService {
 #[async_trait]
 impl PeerQueues for LockService {
     fn has_peer_queues(&self) -> bool {
-        self.queues.get().is_some_and(|it| it.has_peer_queues())
+        self.unsaved.get().is_some_and(|it| it.has_peer_queues())
     }
 
     async fn recall(&self, mount: &MountRecord, scope: UploadScope<'_>) -> Result<()> {
-        match self.queues.get() {
-            Some(queues) => queues.recall(mount, scope).await,
+        match self.unsaved.get() {
+            Some(unsaved) => unsaved.recall(mount, scope).await,
             None => Ok(()),
         }
     }

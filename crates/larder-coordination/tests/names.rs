@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Real claims on names under lost and late messages, cuts, store outages, freezes, restarts and
-//! drifting clocks. `LARDER_TEST_SEEDS` sets the number of histories.
+//! Real claims on names, and lists of unsaved data, under lost and late messages, cuts, store
+//! outages, freezes, restarts and drifting clocks. `LARDER_TEST_SEEDS` sets how many histories run.
 //!
 //! Each node has its own runtime and clock. A program acts for as long as its fence is valid, and
 //! if that lapses, its last request arrives a little later. Two that conflict must never overlap.
@@ -12,7 +12,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use larder_async_trait::async_trait;
 use larder_client::{Change, ClaimOrder, MountRecord, NameClaims, Presence, move_lock::NameGuard};
-use larder_coordination::{Domain, LockHost, LockService, Roster, StoredObject};
+use larder_coordination::{
+    Domain, DraftQuery, DraftRead, DraftReport, LockHost, LockService, Roster, StoredObject,
+    UnsavedExchange, UnsavedHost,
+};
 use larder_core::{Clock, Error, ErrorKind, Fence, Path, Random, Result, UnixMillis, Version};
 use parking_lot::Mutex;
 use tokio::{
@@ -64,6 +67,10 @@ struct Host {
     world: Arc<World>,
     node: usize,
 }
+
+/// A writable mount, with the URIs of its open files.
+#[derive(Debug)]
+struct Mount(Vec<String>);
 
 struct Node {
     runtime: Runtime,
@@ -266,6 +273,27 @@ impl LockHost for Host {
     }
 }
 
+#[async_trait]
+impl UnsavedHost for Mount {
+    fn open_files(&self) -> Option<Vec<String>> {
+        Some(self.0.clone())
+    }
+
+    fn on_listed(&self, _: &str) {}
+
+    async fn describe(&self, _: &DraftQuery) -> Vec<DraftReport> {
+        Vec::new()
+    }
+
+    async fn read(&self, _: DraftRead) -> Option<Vec<u8>> {
+        None
+    }
+
+    async fn wait_for(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+}
+
 impl Client {
     async fn claim(&self, action: &str, name: &str) -> Result<NameGuard> {
         let mount = serde_json::json!({
@@ -369,6 +397,10 @@ impl Cluster {
     #[track_caller]
     fn claim(&self, node: usize, action: &'static str, name: &str) -> NameGuard {
         self.finish(self.begin(node, action, name), seconds(1)).unwrap()
+    }
+
+    fn exchange(&self, node: usize) -> Arc<UnsavedExchange> {
+        self.nodes[node].client.service.unsaved_exchange().unwrap()
     }
 
     fn start_programs(&self, node: usize, actions: &'static [&'static str]) {
@@ -689,4 +721,43 @@ fn a_delegation_and_its_lease_are_used_only_while_the_arbiter_confirms_them() {
     let creation = cluster.begin(1, "create exclusively", "g");
     cluster.step();
     assert!(!creation.is_finished());
+}
+
+#[test]
+fn open_files_cost_each_node_one_message_a_second_and_outlast_the_arbiter() {
+    const NODES: usize = 12;
+    let cluster = Cluster::start(NODES, 0);
+    let log = |node: usize| format!("s3://lake/logs/{node}");
+    let mount = |node: usize| {
+        let mount: Arc<dyn UnsavedHost> = Arc::new(Mount(vec![log(node)]));
+        cluster.exchange(node).add_host(&mount, cluster.nodes[node].runtime.handle());
+        mount
+    };
+    let _mounts = Vec::from_iter((0..NODES).map(mount));
+    let holders = || Vec::from_iter(cluster.exchange(5).listed_holders("s3://lake/logs/"));
+    cluster.wait(seconds(10));
+    assert!(cluster.world.state.lock().messages <= 10 * NODES as u64);
+    assert_eq!(holders(), [0, 1, 2, 3, 4, 6, 7, 8, 9, 10, 11]);
+    cluster.world.isolate(0, NEVER);
+    cluster.world.isolate(7, NEVER);
+    cluster.wait(seconds(10));
+    assert_eq!(holders(), [1, 2, 3, 4, 6, 8, 9, 10, 11]);
+}
+
+#[test]
+fn a_queue_is_known_before_its_first_change_and_reaches_a_node_with_another_arbiter() {
+    let cluster = Cluster::start(4, 0);
+    let knows_queue =
+        |node| cluster.exchange(node).peer_directories().iter().any(|it| it.node == 1);
+    cluster.world.isolate(3, NEVER);
+    cluster.wait(seconds(11));
+    let _claim = cluster.claim(1, "create", "d/f");
+    let exchange = cluster.exchange(1);
+    let permit =
+        cluster.nodes[1].runtime.spawn(async move { exchange.permit("s3://lake/d/").await });
+    let _permit = cluster.finish(permit, seconds(1)).unwrap();
+    assert_eq!([0, 2, 3].map(knows_queue), [true, true, false]);
+    cluster.world.state.lock().cuts.retain(|link, _| link.contains(&0));
+    cluster.wait(seconds(2));
+    assert!(knows_queue(3));
 }

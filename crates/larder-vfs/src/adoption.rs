@@ -45,10 +45,10 @@ impl Vfs {
         filesystem.on_mount_change(&(Arc::clone(self) as _));
         filesystem.on_replaced(&(Arc::clone(self) as _));
         self.refresh_mounts();
-        if let Some(server) = &self.draft_server {
+        if let Some(server) = &self.unsaved_server {
             server.start();
         }
-        self.start_write_back();
+        self.resume_queues();
         if let Some(recovery) = recovery {
             TaskKind::Recovery
                 .spawn_on(&self.context.runtime, Arc::clone(self).finish_recovery(recovery));

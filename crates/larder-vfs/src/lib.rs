@@ -36,8 +36,7 @@
 //!
 //! | part | responsibility |
 //! |---|---|
-//! | `draft_server` | answering the questions of other nodes about this mount's drafts |
-//! | `queue_server` | the same for its upload queues |
+//! | `unsaved_server` | answering other nodes about this mount's drafts and queues |
 //! | `renames/` | moving files and directories, and following the moves of other nodes |
 //! | `saves/` | the save pipeline, from a close to the upload |
 //! | `queue/` | entering changes in the queue; whether their calls wait for the store |
@@ -55,7 +54,6 @@ mod changes;
 mod context;
 mod coordinator;
 mod directories;
-mod draft_server;
 mod foundation;
 mod handles;
 mod inodes;
@@ -75,7 +73,6 @@ mod pending_requests;
 mod proc_rights;
 mod process;
 mod queue;
-mod queue_server;
 mod read;
 mod readdir;
 mod refusal;
@@ -83,9 +80,11 @@ mod rename_locks;
 mod renames;
 mod request;
 mod resolver;
+mod resumed_queues;
 mod saves;
 mod stale_names;
 mod store;
+mod unsaved_server;
 mod versions;
 mod vfs;
 mod xattr;

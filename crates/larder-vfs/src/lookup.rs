@@ -118,7 +118,7 @@ impl Vfs {
         let is_possible = match resolved {
             Ok(found) => self.versions.contested_version(&found.inode).is_some(),
             Err(error) => {
-                error.kind() == ErrorKind::NotFound && self.coordinator.draft_exchange().is_some()
+                error.kind() == ErrorKind::NotFound && self.coordinator.unsaved_exchange().is_some()
             }
         };
         is_possible && !self.open_retries.includes_writer(request)

@@ -92,8 +92,7 @@ impl VfsParts {
         match self.is_shared {
             true => Arc::new(ClusteredCoordinator {
                 namespace: Arc::clone(namespace),
-                draft_exchange: self.locks.draft_exchange(),
-                queue_exchange: self.locks.queue_exchange(),
+                unsaved_exchange: self.locks.unsaved_exchange(),
             }),
             false => Arc::new(LocalCoordinator { filesystem: Arc::clone(&self.filesystem) }),
         }

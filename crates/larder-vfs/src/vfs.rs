@@ -14,7 +14,6 @@ use rustix::fs::StatVfs;
 use crate::{
     context::MountContext,
     coordinator::Coordinator,
-    draft_server::DraftServer,
     foundation::Foundation,
     handles::{DraftHandle, Handles, OpenTable},
     inodes::ROOT,
@@ -31,6 +30,7 @@ use crate::{
     resolver::Resolver,
     saves::SavePipeline,
     store::Namespace,
+    unsaved_server::UnsavedServer,
     versions::Versions,
 };
 
@@ -49,7 +49,7 @@ pub struct Vfs {
     pub(crate) queue: Arc<ChangeQueue>,
     pub(crate) saves: Arc<SavePipeline>,
     pub(crate) renames: Arc<Renames>,
-    pub(crate) draft_server: Option<Arc<DraftServer>>,
+    pub(crate) unsaved_server: Option<Arc<UnsavedServer>>,
     pub(crate) open_retries: OpenRetries,
     pub(crate) listings: OpenTable<OpenDirectory>,
     pub(crate) cached_mounts: CachedMounts,
@@ -69,7 +69,7 @@ impl Vfs {
         let saves = SavePipeline::new(&foundation, &caches, &versions, &locks, &queue);
         versions.set_closer(&saves);
         let renames = Renames::new(&foundation, &versions, &locks, &resolver, &queue, &saves);
-        let draft_server = DraftServer::new(&foundation, &versions, &locks, &saves);
+        let unsaved_server = UnsavedServer::new(&foundation, &versions, &locks, &saves);
         let Foundation { context, namespace, coordinator, names, handles } = foundation;
         Ok(Arc::new(Self {
             context,
@@ -84,7 +84,7 @@ impl Vfs {
             queue,
             saves,
             renames,
-            draft_server,
+            unsaved_server,
             open_retries: OpenRetries::default(),
             listings: OpenTable::default(),
             cached_mounts: CachedMounts::default(),

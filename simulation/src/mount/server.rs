@@ -291,8 +291,8 @@ impl Server {
             closed: SetOnce::new(),
         });
         let endpoint = self.open_node(&connection);
-        let queues = endpoint.locks.queue_exchange();
-        queues.iter().for_each(|it| it.carry_barriers(&endpoint.files));
+        let exchange = endpoint.locks.unsaved_exchange();
+        exchange.iter().for_each(|it| it.carry_barriers(&endpoint.files));
         let vfs = Vfs::new(VfsParts {
             filesystem: Arc::clone(&endpoint.files),
             runtime: runtime.handle().clone(),
@@ -319,7 +319,7 @@ impl Server {
         let recovery =
             adopted.map_or_else(|| vfs.recover(), |(_, mut records)| vfs.adopt(&mut records));
         vfs.start(recovery.expect("the mount can be adopted"));
-        queues.iter().for_each(|it| it.begin_answering(&endpoint.files));
+        exchange.iter().for_each(|it| it.begin_answering(&endpoint.files));
         drop(entered);
         let worker = Arc::clone(&endpoint.worker);
         self.network.endpoints()[self.node] = Some(endpoint);

@@ -220,6 +220,31 @@ def test_a_lost_queue_counts_after_a_restart_and_on_a_new_node_until_it_is_forgo
         until(lambda it=it: it.cli("flush", f"/lake/{name}", check=False).returncode == 0)
 
 
+@FULL
+def test_after_an_unreadable_record_barriers_fail_for_a_silent_node_until_it_is_forgotten(pair):
+    name = pair.new_directory()
+    record = pair.reader.state / "peer-queues.json"
+    node = report(pair.writer)[0]["id"]
+
+    def flush_after_restart(content=None):
+        pair.reader.kill()
+        if content is not None:
+            record.write_text(content)
+        pair.reader.start()
+        return pair.reader.cli("flush", f"/lake/{name}", check=False)
+
+    assert flush_after_restart("").returncode == 0
+    name = pair.new_directory()
+    pair.queue(f"{name}/part", "queued")
+    pair.writer.kill()
+    for content in ['[{"node":', None]:
+        flushed = flush_after_restart(content)
+        assert flushed.returncode == 6 and f"larder forget {node}" in flushed.stderr
+    pair.reader.cli("forget", node)
+    until(lambda: pair.reader.cli("flush", f"/lake/{name}", check=False).returncode == 0)
+    until(lambda: not record.exists())
+
+
 def test_a_loss_fails_one_barrier_of_each_node_and_a_stopped_node_fails_none(pair, origin, bucket):
     name = pair.new_directory()
     pair.queue(f"{name}/part", "queued")

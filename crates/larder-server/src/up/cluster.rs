@@ -11,7 +11,7 @@ use std::{
 use larder_cluster::{
     Cluster, ClusterKey, ClusterSettings, LocalServices, MountPeers, NodeInfo, PeerFrontEnd,
 };
-use larder_coordination::QueueExchange;
+use larder_coordination::UnsavedExchange;
 use larder_core::{Clock, Error, Random, Result, StoreKind};
 use larder_protocol::member::{Member, WorkerId};
 use tokio::task::JoinSet;
@@ -234,7 +234,7 @@ impl PendingJoin {
         };
         let mut running = JoinSet::new();
         running.spawn(front_end.run(Arc::clone(&nodes), services));
-        if let Some(exchange) = components.locks.queue_exchange() {
+        if let Some(exchange) = components.locks.unsaved_exchange() {
             running.spawn(keep_queue_holders(exchange, Arc::clone(&nodes), clock.clone()));
         }
         if let Some(after) = about.expire_after_s.map(Duration::from_secs) {
@@ -274,7 +274,7 @@ impl PendingJoin {
 }
 
 /// Tells the cluster which nodes have announced queued changes, whenever that changes.
-async fn keep_queue_holders(exchange: Arc<QueueExchange>, nodes: Arc<Cluster>, clock: Clock) {
+async fn keep_queue_holders(exchange: Arc<UnsavedExchange>, nodes: Arc<Cluster>, clock: Clock) {
     let mut changes = exchange.watch_peer_directories();
     changes.mark_changed();
     while changes.changed().await.is_ok() {

@@ -9,7 +9,7 @@ use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
 use larder_client::{Change, move_lock::NameGuard, rename::Rename};
-use larder_coordination::{DraftExchange, QueueExchange, StoreName};
+use larder_coordination::{StoreName, UnsavedExchange};
 use larder_core::{ErrorKind, Path, Result, StoreKind};
 
 use super::interface::Coordinator;
@@ -24,8 +24,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ClusteredCoordinator {
     pub(crate) namespace: Arc<Namespace>,
-    pub(crate) draft_exchange: Option<Arc<DraftExchange>>,
-    pub(crate) queue_exchange: Option<Arc<QueueExchange>>,
+    pub(crate) unsaved_exchange: Option<Arc<UnsavedExchange>>,
 }
 
 #[async_trait]
@@ -67,12 +66,8 @@ impl Coordinator for ClusteredCoordinator {
         Ok(false)
     }
 
-    fn draft_exchange(&self) -> Option<&Arc<DraftExchange>> {
-        self.draft_exchange.as_ref()
-    }
-
-    fn queue_exchange(&self) -> Option<&Arc<QueueExchange>> {
-        self.queue_exchange.as_ref()
+    fn unsaved_exchange(&self) -> Option<&Arc<UnsavedExchange>> {
+        self.unsaved_exchange.as_ref()
     }
 
     /// Only an object's id and lineage tell which version a draft has become. The readers of an

@@ -5,7 +5,7 @@ use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
 use larder_client::{Change, move_lock::NameGuard, rename::Rename};
-use larder_coordination::{DraftExchange, QueueExchange, StoreName};
+use larder_coordination::{StoreName, UnsavedExchange};
 use larder_core::{Error, Path, Result};
 
 /// Coordinates a mount with the other writers of its stores.
@@ -21,11 +21,8 @@ pub(crate) trait Coordinator: Debug + Send + Sync {
     /// A bucket accepts both `a` and `a/`, and the directory would hide the file.
     async fn is_hidden(&self, file: &Path) -> Result<bool>;
 
-    /// Returns the way to the drafts of other nodes, if there are other nodes.
-    fn draft_exchange(&self) -> Option<&Arc<DraftExchange>>;
-
-    /// Returns the way to the upload queues of other nodes, if there are other nodes.
-    fn queue_exchange(&self) -> Option<&Arc<QueueExchange>>;
+    /// Returns the way to the drafts and queues of other nodes, if there are other nodes.
+    fn unsaved_exchange(&self) -> Option<&Arc<UnsavedExchange>>;
 
     /// Returns the name by which other nodes know `path`, if they show each other its drafts.
     fn shared_name(&self, path: &Path) -> Option<StoreName>;
@@ -49,13 +46,13 @@ impl dyn Coordinator {
     pub(crate) fn draft_exchange_for(
         &self,
         path: &Path,
-    ) -> Option<(&Arc<DraftExchange>, StoreName)> {
-        Some((self.draft_exchange()?, self.shared_name(path)?))
+    ) -> Option<(&Arc<UnsavedExchange>, StoreName)> {
+        Some((self.unsaved_exchange()?, self.shared_name(path)?))
     }
 
     /// Returns whether another node is known to have a draft of `file`. Sends no message.
     pub(crate) fn has_peer_draft(&self, file: &Path) -> bool {
-        let Some(exchange) = self.draft_exchange().filter(|it| !it.is_quiet()) else {
+        let Some(exchange) = self.unsaved_exchange().filter(|it| !it.is_quiet()) else {
             return false;
         };
         self.shared_name(file).is_some_and(|name| !exchange.listed_holders(&name.uri).is_empty())

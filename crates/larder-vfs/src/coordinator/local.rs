@@ -6,7 +6,7 @@ use std::{fmt::Debug, sync::Arc};
 
 use larder_async_trait::async_trait;
 use larder_client::{Change, Filesystem, move_lock::NameGuard, rename::Rename};
-use larder_coordination::{DraftExchange, QueueExchange, StoreName};
+use larder_coordination::{StoreName, UnsavedExchange};
 use larder_core::{Path, Result};
 
 use super::interface::Coordinator;
@@ -43,11 +43,7 @@ impl Coordinator for LocalCoordinator {
         Ok(false)
     }
 
-    fn draft_exchange(&self) -> Option<&Arc<DraftExchange>> {
-        None
-    }
-
-    fn queue_exchange(&self) -> Option<&Arc<QueueExchange>> {
+    fn unsaved_exchange(&self) -> Option<&Arc<UnsavedExchange>> {
         None
     }
 

@@ -14,7 +14,7 @@ impl Names {
     pub(crate) async fn permit_in(&self, directory: &Path) -> Option<QueuePermit> {
         self.show_queues();
         let is_shared = self.namespace.filesystem.mount(&directory.mount).ok()?.is_shared;
-        match self.coordinator.queue_exchange().filter(|_| is_shared) {
+        match self.coordinator.unsaved_exchange().filter(|_| is_shared) {
             Some(exchange) => Box::pin(exchange.permit(&self.uri_of(directory))).await,
             None => Some(QueuePermit::default()),
         }

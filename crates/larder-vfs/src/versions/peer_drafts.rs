@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Shows the files that other nodes have not saved yet. `draft_server` is the holder's side.
+//! Shows the files that other nodes have not saved yet. `unsaved_server` is the holder's side.
 //!
 //! | the other node has | a reader here | a writer here |
 //! |---|---|---|
@@ -230,7 +230,7 @@ impl Versions {
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize> {
-        let exchange = self.coordinator.draft_exchange().ok_or_else(no_cluster)?;
+        let exchange = self.coordinator.unsaved_exchange().ok_or_else(no_cluster)?;
         let read = DraftRead { draft: id.draft, offset, length: into.len() };
         let attempt = || exchange.read(id.holder, read);
         let data = READ_RETRIES.retry(self.context.clock(), attempt).await?;
@@ -257,14 +257,14 @@ impl Versions {
     }
 
     fn contested_version_of(&self, number: u64) -> Option<(Path, FileStatus)> {
-        self.coordinator.draft_exchange().filter(|it| !it.is_quiet())?;
+        self.coordinator.unsaved_exchange().filter(|it| !it.is_quiet())?;
         let inode = self.names.inodes.get(number)?;
         self.contested_version(&inode).filter(|(_, status)| PeerDraftId::of(status).is_none())
     }
 
     /// Returns `None` if the draft has ended.
     async fn ask_holder(&self, view: &View, saving: Saving) -> Result<Option<PeerDraft>> {
-        let exchange = self.coordinator.draft_exchange().ok_or_else(no_cluster)?;
+        let exchange = self.coordinator.unsaved_exchange().ok_or_else(no_cluster)?;
         let query = DraftQuery { target: DraftTarget::Draft(view.id.draft), saving };
         Ok(exchange.ask(view.id.holder, &query).await?.pop())
     }

@@ -30,7 +30,7 @@ impl Barriers {
         backlog: Arc<StagingBacklog>,
     ) -> Self {
         let filesystem = Arc::clone(&components.filesystem);
-        if let Some(exchange) = components.locks.queue_exchange() {
+        if let Some(exchange) = components.locks.unsaved_exchange() {
             exchange.carry_barriers(&filesystem);
             peer_queues::start(&exchange, state, filesystem.clock());
         }
@@ -41,7 +41,7 @@ impl Barriers {
     /// the other nodes. Call this once everything is mounted.
     pub(crate) fn on_mounted(&self, components: &ServerComponents) {
         self.filesystem.add_unsaved(&(Arc::clone(&self.backlog) as _));
-        if let Some(exchange) = components.locks.queue_exchange() {
+        if let Some(exchange) = components.locks.unsaved_exchange() {
             exchange.begin_answering(&self.filesystem);
         }
     }

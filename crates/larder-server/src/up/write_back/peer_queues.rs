@@ -5,7 +5,7 @@
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use larder_atomic_file::{AtomicFile, Durability, remove_if_exists};
-use larder_coordination::QueueExchange;
+use larder_coordination::{NodeDirectories, UnsavedExchange};
 use larder_core::{Clock, background::spawn_service, unblock};
 
 use crate::state::StateDirectory;
@@ -18,10 +18,17 @@ const WRITE_PAUSE: Duration = Duration::from_millis(200);
 const PEER_POLL: Duration = Duration::from_secs(1);
 
 /// Restores what the previous process knew, asks the peers for the rest, and saves each change.
-pub(super) fn start(exchange: &Arc<QueueExchange>, state: &StateDirectory, clock: &Clock) {
+pub(super) fn start(exchange: &Arc<UnsavedExchange>, state: &StateDirectory, clock: &Clock) {
     let file = state.path(PEER_QUEUES);
-    let saved = fs::read(&file).ok().and_then(|it| serde_json::from_slice::<Vec<_>>(&it).ok());
-    exchange.add_peer_directories(&saved.unwrap_or_default());
+    let saved = read(&file).inspect_err(|error| {
+        tracing::warn!(
+            file = %file.display(),
+            %error,
+            "cannot read where other nodes have queued changes; barriers fail for each member \
+             that does not respond, until it returns or `larder forget` gives its changes up"
+        );
+    });
+    exchange.restore_peer_directories(saved.ok());
     let mut changes = exchange.watch_peer_directories();
     changes.mark_changed();
     let exchange = Arc::clone(exchange);
@@ -46,7 +53,18 @@ pub(super) fn start(exchange: &Arc<QueueExchange>, state: &StateDirectory, clock
     });
 }
 
-fn write(file: &Path, exchange: &QueueExchange) -> io::Result<()> {
+fn read(file: &Path) -> io::Result<Vec<NodeDirectories>> {
+    match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        content => Ok(serde_json::from_slice(&content?)?),
+    }
+}
+
+fn write(file: &Path, exchange: &UnsavedExchange) -> io::Result<()> {
+    // The unreadable file keeps the doubt for the next process.
+    if exchange.has_lost_record() {
+        return Ok(());
+    }
     let directories = exchange.peer_directories();
     if directories.is_empty() {
         return remove_if_exists(file);

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells other nodes about this mount's drafts, and reads or saves a draft at their request.
-//! `versions/peer_drafts` is the other side.
+//! Shows the other nodes what this mount has and the store lacks: it describes, reads or saves a
+//! draft at their request, and uploads a queue that they recall. It also makes the kernel ask again
+//! for what they list. `versions/peer_drafts` is the other side.
 //!
-//! Such a save is an exception to the rule that only finished writes reach a store. The file is
-//! still open here, but its appends and edits are saved when another node reads the file. A new
-//! file is saved when another node is about to change it.
+//! A save for another node is an exception to the rule that only finished writes reach a store. The
+//! file is still open here, but its appends and edits are saved when another node reads the file. A
+//! new file is saved when another node is about to change it.
 //!
 //! Locking: each mutex is held only for a lookup or an update.
 
@@ -17,10 +18,11 @@ use std::{
 
 use futures::future::join_all;
 use larder_async_trait::async_trait;
+use larder_client::{QueuedUploads, UploadScope};
 use larder_coordination::{
-    DraftHost, DraftQuery, DraftRead, DraftReport, DraftTarget, Saving, StoreName,
+    DraftQuery, DraftRead, DraftReport, DraftTarget, Saving, StoreName, UnsavedHost,
 };
-use larder_core::{Path, TaskKind, unblock};
+use larder_core::{Path, Result, TaskKind, unblock};
 use larder_staging::{DataSource, Draft, DraftStage, Drafts};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -29,8 +31,9 @@ use crate::{
     context::MountContext,
     coordinator::Coordinator,
     foundation::Foundation,
-    inodes::parent_directory,
+    inodes::Inode,
     locks::FileLocks,
+    names::Names,
     saves::{SavePipeline, SaveReason},
     store::Namespace,
     versions::Versions,
@@ -46,13 +49,13 @@ const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// More than the kernel reads at once.
 const READ_LENGTH_MAX: usize = 4 << 20;
 
-/// Answers the questions of other nodes about the drafts of a mount.
+/// Answers the questions of other nodes about the drafts and queues of a mount.
 #[derive(Debug)]
-pub(crate) struct DraftServer {
+pub(crate) struct UnsavedServer {
     context: Arc<MountContext>,
     namespace: Arc<Namespace>,
     coordinator: Arc<dyn Coordinator>,
-    drafts: Arc<Drafts>,
+    names: Arc<Names>,
     versions: Arc<Versions>,
     locks: Arc<FileLocks>,
     saves: Arc<SavePipeline>,
@@ -67,8 +70,8 @@ pub(crate) struct DraftServer {
 #[derive(Debug, Clone)]
 struct EarlySave(watch::Receiver<Option<Duration>>);
 
-impl DraftServer {
-    /// Returns `None` if the mount has no drafts, or no other nodes.
+impl UnsavedServer {
+    /// Returns `None` if there are no other nodes.
     pub(crate) fn new(
         foundation: &Foundation,
         versions: &Arc<Versions>,
@@ -76,12 +79,12 @@ impl DraftServer {
         saves: &Arc<SavePipeline>,
     ) -> Option<Arc<Self>> {
         let Foundation { context, namespace, coordinator, names, .. } = foundation.clone();
-        coordinator.draft_exchange()?;
+        coordinator.unsaved_exchange()?;
         Some(Arc::new(Self {
             context,
             namespace,
             coordinator,
-            drafts: names.drafts.clone()?,
+            names,
             versions: Arc::clone(versions),
             locks: Arc::clone(locks),
             saves: Arc::clone(saves),
@@ -92,29 +95,37 @@ impl DraftServer {
 
     /// Starts to answer. Call this once the drafts of a previous process are restored.
     pub(crate) fn start(self: &Arc<Self>) {
-        if let Some(exchange) = self.coordinator.draft_exchange() {
+        if let Some(exchange) = self.coordinator.unsaved_exchange() {
             exchange.add_host(&(Arc::clone(self) as _), &self.context.runtime);
         }
     }
 
     fn select(&self, target: &DraftTarget) -> Vec<Arc<Draft>> {
+        let Some(drafts) = &self.names.drafts else { return Vec::new() };
         match target {
-            DraftTarget::Draft(id) => Vec::from_iter(self.drafts.find(*id)),
+            DraftTarget::Draft(id) => Vec::from_iter(drafts.find(*id)),
             DraftTarget::File(name) => {
-                self.paths_of(name).iter().filter_map(|it| self.drafts.get(it)).collect()
+                self.paths_of(name).iter().filter_map(|it| drafts.get(it)).collect()
             }
             DraftTarget::Directory(name) => {
-                self.paths_of(name).iter().flat_map(|it| self.unsaved_in(it)).collect()
+                self.paths_of(name).iter().flat_map(|it| unsaved_in(drafts, it)).collect()
             }
         }
     }
 
-    fn unsaved_in(&self, directory: &Path) -> Vec<Arc<Draft>> {
-        let mut below = self.drafts.below(directory);
-        below.retain(|(path, draft)| {
-            draft.has_unsaved_data() && parent_directory(path).as_ref() == Some(directory)
+    /// Makes the kernel ask for the files in `directory` again, so that their lookups recall.
+    fn expire_entries(&self, directory: &Path) {
+        let inodes = &self.names.inodes;
+        if inodes.get(inodes.number(&Inode::Directory(directory.clone()))).is_none() {
+            return;
+        }
+        let files = inodes.find(|inode| match inode {
+            Inode::File(path, _) => is_directly_in(path, directory),
+            Inode::Root | Inode::Directory(_) | Inode::Draft(_) => false,
         });
-        below.into_iter().map(|(_, draft)| draft).collect()
+        for path in files.iter().filter_map(|(_, inode)| inode.file_path()) {
+            self.versions.apply_change(&path);
+        }
     }
 
     fn paths_of(&self, name: &StoreName) -> Vec<Path> {
@@ -200,12 +211,12 @@ impl DraftServer {
 }
 
 #[async_trait]
-impl DraftHost for DraftServer {
-    fn list(&self) -> Option<Vec<String>> {
+impl UnsavedHost for UnsavedServer {
+    fn open_files(&self) -> Option<Vec<String>> {
         if !self.namespace.filesystem.mounts().iter().any(|it| it.is_writable && it.is_shared) {
             return None;
         }
-        let drafts = self.drafts.all();
+        let drafts = self.names.drafts.as_ref()?.all();
         // Most drafts are saved within a moment, and other nodes never hear of them.
         let seen = replace(&mut *self.seen.lock(), drafts.iter().map(|it| it.id).collect());
         let listed = drafts.iter().filter(|it| seen.contains(&it.id) && self.is_worth_listing(it));
@@ -214,7 +225,12 @@ impl DraftHost for DraftServer {
     }
 
     fn on_listed(&self, uri: &str) {
-        self.namespace.paths_with_uri(uri).iter().for_each(|path| self.versions.apply_change(path));
+        for path in &self.namespace.paths_with_uri(uri) {
+            match uri.ends_with('/') {
+                true => self.expire_entries(path),
+                false => self.versions.apply_change(path),
+            }
+        }
     }
 
     async fn describe(&self, query: &DraftQuery) -> Vec<DraftReport> {
@@ -226,7 +242,7 @@ impl DraftHost for DraftServer {
     async fn read(&self, read: DraftRead) -> Option<Vec<u8>> {
         let is_readable =
             |it: &Arc<Draft>| it.current_stage().is_some() && read.length <= READ_LENGTH_MAX;
-        let draft = self.drafts.find(read.draft).filter(is_readable)?;
+        let draft = self.names.drafts.as_ref()?.find(read.draft).filter(is_readable)?;
         let DataSource::Staged(staged) = draft.source() else { return None };
         let data = unblock(move || {
             let mut data = vec![0; read.length];
@@ -235,6 +251,19 @@ impl DraftHost for DraftServer {
             Some(data)
         });
         data.await.ok()?
+    }
+
+    async fn wait_for(&self, uri: &str) -> Result<()> {
+        let Some(drafts) = &self.names.drafts else { return Ok(()) };
+        for path in &self.namespace.paths_with_uri(uri) {
+            let scope = match uri.ends_with('/') {
+                true => UploadScope::Level(&path.mount, path.key.as_str()),
+                false => UploadScope::Name(path),
+            };
+            drafts.wait_for(scope).await?;
+            drafts.wait_for(UploadScope::Parents(path)).await?;
+        }
+        Ok(())
     }
 }
 
@@ -250,4 +279,15 @@ impl EarlySave {
     async fn wait(&mut self) {
         _ = self.0.wait_for(Option::is_some).await;
     }
+}
+
+fn unsaved_in(drafts: &Drafts, directory: &Path) -> Vec<Arc<Draft>> {
+    let mut below = drafts.below(directory);
+    below.retain(|(path, draft)| draft.has_unsaved_data() && is_directly_in(path, directory));
+    below.into_iter().map(|(_, draft)| draft).collect()
+}
+
+fn is_directly_in(file: &Path, directory: &Path) -> bool {
+    let name = file.key.as_str().strip_prefix(directory.key.as_str());
+    file.mount == directory.mount && name.is_some_and(|it| !it.contains('/'))
 }
