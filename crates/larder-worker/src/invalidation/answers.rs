@@ -64,6 +64,7 @@ impl Invalidator {
     ) {
         if let PathState::Present(status) = &state {
             self.observe_file(mount, path, status);
+            self.latest_files.record(path, sent);
         }
         let _learning = mount.history.lock();
         let is_outdated = mount.history.timeline.last_change(&path.key) > sent

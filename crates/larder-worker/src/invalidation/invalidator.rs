@@ -8,7 +8,7 @@ use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::{ContentClass, PageStore};
 use quick_cache::sync::Cache;
 
-use super::access_checks::AccessChecks;
+use super::{access_checks::AccessChecks, latest_files::LatestFiles};
 use crate::{
     interest::Interests,
     listing_cache::{ListingCache, ListingState, ServedVersions},
@@ -39,6 +39,7 @@ pub(crate) struct Invalidator {
     pub(super) rules: Arc<RuleEngine>,
     pub(crate) interests: Arc<Interests>,
     pub(super) access_checks: AccessChecks,
+    pub(crate) latest_files: LatestFiles,
     /// When peers reported that they had changed a file.
     pub(crate) peer_writes: Cache<Path, UnixMillis>,
 }
@@ -65,6 +66,7 @@ impl Invalidator {
             rules: Arc::clone(rules),
             interests: Arc::clone(interests),
             access_checks: AccessChecks::default(),
+            latest_files: LatestFiles::default(),
             peer_writes: Cache::new(PEER_WRITES_MAX),
         })
     }

@@ -14,6 +14,8 @@ use larder_protocol::wire::{
 
 use super::stat::StatResolver;
 use crate::{
+    foundation::Foundation,
+    invalidation::Invalidator,
     listing::Lister,
     mount::{Mount, Subject},
     resources::Resources,
@@ -21,11 +23,11 @@ use crate::{
 
 /// How many of the first entries below a name are examined.
 const WITNESSES_MAX: usize = 4;
-/// Maximum number of directories that are remembered.
+/// Maximum number of directories whose revalidations are counted.
 const DIRECTORIES_MAX: usize = 16_384;
-/// This many witnesses are revalidated for the subdirectories of one directory in this time. For
-/// more of them, listing it is cheaper.
-const REVALIDATIONS_MAX: u32 = 8;
+/// This many witnesses are revalidated for the subdirectories of one directory in this time. That
+/// is the price of listing it, which follows.
+const REVALIDATIONS_MAX: u32 = 12;
 const REVALIDATION_PERIOD: Duration = Duration::from_secs(60);
 /// The listing, which has fallbacks of its own, follows after this time.
 const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,9 +35,8 @@ const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves lookups of directories.
 #[derive(Debug)]
 pub(crate) struct DirectoryWitnesses {
-    /// The file below each directory that the store has confirmed last.
-    latest: FixedCache<Path, Key, DIRECTORIES_MAX>,
     revalidations: FixedCache<Path, Revalidations, DIRECTORIES_MAX>,
+    invalidator: Arc<Invalidator>,
     meta: Arc<MetaStore>,
     stats: Arc<StatResolver>,
     clock: Clock,
@@ -53,21 +54,18 @@ struct WitnessFile {
 }
 
 impl DirectoryWitnesses {
-    pub(crate) fn new(resources: &Resources, stats: &Arc<StatResolver>) -> Arc<Self> {
+    pub(crate) fn new(
+        resources: &Resources,
+        foundation: &Foundation,
+        stats: &Arc<StatResolver>,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            latest: FixedCache::default(),
+            invalidator: Arc::clone(&foundation.invalidator),
             revalidations: FixedCache::default(),
             meta: Arc::clone(&resources.meta),
             stats: Arc::clone(stats),
             clock: resources.clock.clone(),
         })
-    }
-
-    /// Records that the store has just been asked for `file`.
-    pub(crate) fn record(&self, file: &Path) {
-        for directory in directories(file.key.name()).filter_map(|it| Key::new(it).ok()) {
-            self.latest.insert(Path::new(file.mount.clone(), directory), file.key.clone());
-        }
     }
 
     /// Returns the age of the evidence that `name` is a directory, if there is any.
@@ -95,7 +93,6 @@ impl DirectoryWitnesses {
         if reply.outcome == CacheOutcome::StaleIfError {
             return Some(reply.age);
         }
-        self.record(&path);
         self.age_if_fresh(&mount, &self.witness(path)?)
     }
 
@@ -108,7 +105,8 @@ impl DirectoryWitnesses {
     fn witnesses(&self, name: &Path) -> Option<Vec<WitnessFile>> {
         let path_of = |key| Path::new(name.mount.clone(), key);
         let directory = path_of(Key::new(&format!("{}/", name.key)).ok()?);
-        let latest = self.latest.get(&directory).and_then(|key| self.witness(path_of(key)));
+        let latest = self.invalidator.latest_files.below(&directory);
+        let latest = latest.and_then(|key| self.witness(path_of(key)));
         let first = self.meta.statuses(&name.mount, directory.key.as_str(), None, WITNESSES_MAX);
         let first =
             first.ok()?.into_iter().map(|(key, known)| WitnessFile { path: path_of(key), known });

@@ -361,7 +361,7 @@ impl Worker {
             reader: Reader::new(&resources, &fetcher, &opener, &contents),
             uncached: UncachedReader::new(&resources),
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
-            witnesses: DirectoryWitnesses::new(&resources, &stats),
+            witnesses: DirectoryWitnesses::new(&resources, &foundation, &stats),
             catch_up: CatchUp::new(&resources, &foundation.router, &publisher),
             renames: Renames::new(
                 resources.clone(),

@@ -47,18 +47,10 @@ impl Worker {
             self.pin_sweeper.record_fetch(path);
         }
         match is_opened {
-            true => self.record_metadata(path, head.outcome, head.age),
+            true => self.revalidator.record(path, head.outcome, head.age),
             false if is_miss => self.revalidator.record_miss(path),
             false => {}
         }
-    }
-
-    /// Records that a client has got a file's metadata, which was `age` old.
-    fn record_metadata(&self, path: &Path, outcome: CacheOutcome, age: Duration) {
-        if outcome != CacheOutcome::Hit {
-            self.witnesses.record(path);
-        }
-        self.revalidator.record(path, outcome, age);
     }
 }
 
@@ -93,7 +85,7 @@ impl MetadataService for Worker {
         let path = (!request.now).then(|| request.path.clone());
         let reply = self.stats.handle_stat(request).await?;
         if let Some(path) = path {
-            self.record_metadata(&path, reply.outcome, reply.age);
+            self.revalidator.record(&path, reply.outcome, reply.age);
         }
         Ok(reply)
     }
@@ -103,7 +95,7 @@ impl MetadataService for Worker {
         let path = request.path.clone();
         let reply = self.leaves.handle_leaf(request).await?;
         if let Some(leaf) = &reply {
-            self.record_metadata(&path, leaf.outcome, leaf.age);
+            self.revalidator.record(&path, leaf.outcome, leaf.age);
         }
         Ok(reply)
     }
