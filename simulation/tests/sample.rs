@@ -49,8 +49,10 @@ mod costs {
 
     #[test]
     fn teams_in_a_full_cache_keep_their_bounds() {
-        let output = simulate(&["--cache", "2", "--first", "6", "--count", "2"]);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        for first in ["0", "6"] {
+            let output = simulate(&["--cache", "2", "--first", first, "--count", "2"]);
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        }
     }
 }
 
