@@ -5,6 +5,10 @@
 //! each node sees a fair sample of all readers, and decides about the files that it owns. That
 //! takes no message, and no file is loaded twice.
 //!
+//! The price is a slow start in a cluster, because each node needs its own evidence. So the client
+//! follows the scans of a mount too (`larder-client/src/prefetch/siblings/`): it sees every read,
+//! and also brings the next files from their owners to the reader's node.
+//!
 //! | module | responsibility |
 //! |---|---|
 //! | `prefetcher` | decides which reads count, and starts a `run` for each tree with enough |
