@@ -234,6 +234,8 @@ def test_after_an_unreadable_record_barriers_fail_for_a_silent_node_until_it_is_
         return pair.reader.cli("flush", f"/lake/{name}", check=False)
 
     assert flush_after_restart("").returncode == 0
+    # A node writes through for a few seconds after a member has stopped responding.
+    until(pair.has_write_back)
     name = pair.new_directory()
     pair.queue(f"{name}/part", "queued")
     pair.writer.kill()
