@@ -28,6 +28,7 @@ use crate::{
 
 use super::{
     checksums::UploadPayload,
+    client::ServerKind,
     copy::CopySource,
     endpoint::encode_path,
     parts::{ActiveUpload, UploadedPart},
@@ -177,8 +178,10 @@ fn target<'a>(name: &'a str, what: &'a str) -> UploadTarget<'a> {
     UploadTarget { name, what, query: &[], precondition: WritePrecondition::None }
 }
 
-/// radosgw 16 crashes on a part whose source is percent-encoded, and it can't be recognized.
+/// radosgw 16 crashes on a part whose source is percent-encoded, and it can't be recognized. So
+/// only a store that is known to be another one gets such a source.
 fn can_copy_parts(store: &S3Store, name: &str) -> bool {
+    let is_identified = store.is_amazon() || store.client.server() == ServerKind::Minio;
     !store.capabilities.is_missing(MissingCapability::Copies)
-        && (store.is_amazon() || encode_path(name) == name)
+        && (is_identified || encode_path(name) == name)
 }
