@@ -2,10 +2,10 @@
 //! Multipart uploads of a local file that may still be growing. Every step is authorized. The
 //! access log has one entry, for the completion.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use futures::{FutureExt, TryFutureExt};
-use larder_core::{Attributes, FileStatus, Path, Result};
+use larder_core::{Attributes, Error, FileStatus, Path, Result};
 use larder_protocol::wire::write::{FilePart, OpenUpload, Precondition, ReadPart};
 use larder_rights::{AccessRequest, Scope, action::PUT};
 
@@ -60,9 +60,14 @@ impl PartUpload {
     }
 
     /// Like [`Self::send`], for bytes that the base has too. The store copies them if it can.
-    pub async fn send_unchanged(&self, grant: &Grant, part: FilePart) -> Result<()> {
+    /// They are then read only for the cache, and only if they are `at_hand` without a download.
+    pub async fn send_unchanged(&self, grant: &Grant, part: FilePart, at_hand: bool) -> Result<()> {
         authorize(&self.writer, grant, &self.path)?;
-        if self.upload.copy(&part).await? { Ok(()) } else { self.send(grant, part).await }
+        let refuse: ReadPart =
+            Arc::new(|_| ready(Err(Error::unavailable("the part is not at hand"))).boxed());
+        let read = if at_hand { Arc::clone(&part.read_for_checksum) } else { refuse };
+        let copied = FilePart { read: Arc::clone(&read), read_for_checksum: read, ..part };
+        if self.upload.copy(&copied).await? { Ok(()) } else { self.send(grant, part).await }
     }
 
     /// Creates the file from the parts, which must cover exactly `length` bytes.

@@ -37,12 +37,14 @@ impl FuseServer {
         match self.vfs.read(request, args) {
             Ok(ReadSource::Memory(bytes)) => reply.data(&bytes),
             Ok(ReadSource::Staged(staged)) => self.read_staged(request, staged, args, reply),
-            Ok(ReadSource::Stored(read)) => self.read_stored(request, read, args.length, reply),
+            Ok(ReadSource::Stored(read)) => self.read_stored(request, read, args, reply),
             Err(error) => reply_data(reply)(self.executor.finish(READ, Err(error))),
         }
     }
 
-    fn read_stored(&self, request: Request, read: StoredRead, length: usize, reply: ReplyData) {
+    fn read_stored(&self, request: Request, read: StoredRead, args: ReadArgs, reply: ReplyData) {
+        let length = args.length;
+        let reply = self.reply_in_order(args, read.is_of_staged_file(), reply);
         let permits = Arc::clone(read.permits());
         let buffers = Arc::clone(&self.buffers);
         let cached = read.clone();
@@ -58,7 +60,7 @@ impl FuseServer {
             Ok(length.map(|length| buffer.truncated(length)))
         };
         let paths = ReadPaths { resident, full };
-        self.executor.run_read(READ.by(request), permits, paths, reply_data(reply));
+        self.executor.run_read(READ.by(request), permits, paths, reply);
     }
 
     /// Reads from the staging disk: inline, or on the blocking pool if too many FUSE threads are
@@ -76,14 +78,7 @@ impl FuseServer {
             let length = staged.read(buffer.as_mut_slice(), args.offset)?;
             Ok(Some(buffer.truncated(length)))
         };
-        let vfs = Arc::clone(&self.vfs);
-        let reply = move |result: Result<Option<ReplyBuffer>, _>| match result {
-            Ok(Some(it)) if args.is_buffered && it.as_slice().len() < args.length => {
-                let read = args.offset..args.offset + it.as_slice().len() as u64;
-                vfs.after_truncation(args.handle, read, move || reply.data(it.as_slice()));
-            }
-            result => reply_data(reply)(result),
-        };
+        let reply = self.reply_in_order(args, true, reply);
         if let Ok(_permit) = self.disk_permits.try_acquire() {
             return self.executor.run_on_disk(READ.by(request), read, reply);
         }
@@ -92,6 +87,24 @@ impl FuseServer {
             unblock(read).await?
         };
         self.executor.run_mutation(READ.by(request), work, reply);
+    }
+
+    /// Returns the function that replies to a read. If the file `is_staged`, a short reply follows
+    /// that to the truncation that has cut it.
+    fn reply_in_order(
+        &self,
+        args: ReadArgs,
+        is_staged: bool,
+        reply: ReplyData,
+    ) -> impl FnOnce(Result<Option<ReplyBuffer>, ErrnoCode>) + Send + use<> {
+        let vfs = (is_staged && args.is_buffered).then(|| Arc::clone(&self.vfs));
+        move |result| match (result, vfs) {
+            (Ok(Some(it)), Some(vfs)) if it.as_slice().len() < args.length => {
+                let read = args.offset..args.offset + it.as_slice().len() as u64;
+                vfs.after_truncation(args.handle, read, move || reply.data(it.as_slice()));
+            }
+            (result, _) => reply_data(reply)(result),
+        }
     }
 
     pub(crate) fn write_data(

@@ -14,17 +14,21 @@ use tokio::sync::Semaphore;
 
 use crate::{
     change_set::ChangeSet,
-    draft::{ChangeCounter, DataSource, Draft, DraftState, OpenMode, StoredFile},
+    draft::{ChangeCounter, DataSource, Draft, DraftState, OpenMode},
     drafts::Drafts,
     journal_field,
     mount_journal::{JournalField, Record, RecordKind},
     phase::{Phase, PhaseRecord},
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
+    sparse::StoredFile,
     staging::{Completeness, StagedFile, Staging, read_record},
     stat::StatFields,
     upload_target::{NameRule, TargetEvent, TargetRecord},
 };
+
+/// What follows the name of a staged file with holes in the journal.
+const SPARSE: &str = "-sparse";
 
 /// A draft's state as the journal holds it. The fields are those of [`DraftState`], of its
 /// [`PhaseRecord`] and of its [`TargetRecord`].
@@ -266,8 +270,10 @@ impl Draft {
         let Ok(found) = self.find_upload(&self.path(), attempt).await else { return };
         let mut state = self.lock();
         if state.target.inherited_attempt().is_some() && found.is_some() {
+            let earlier = state.target.stored().cloned();
             state.target.apply(TargetEvent::Named);
             state.target.apply(TargetEvent::Followed(found));
+            self.staging.follow_base(&state, earlier.as_ref());
         }
         state.target.apply(TargetEvent::InheritedChecked);
     }
@@ -284,7 +290,9 @@ impl Draft {
         let Ok(found) = self.find_upload(&self.path(), attempt).await else { return };
         let mut state = self.lock();
         if found.is_some() {
+            let earlier = state.target.stored().cloned();
             state.target.apply(TargetEvent::Followed(found));
+            self.staging.follow_base(&state, earlier.as_ref());
         }
         state.target.apply(TargetEvent::DoubtResolved);
     }
@@ -305,6 +313,8 @@ impl Draft {
             path: state.path.clone(),
             location: self.location.clone(),
             staged: match &state.source {
+                // No file has this name, so a release without holes takes the data to be lost.
+                DataSource::Staged(staged) if staged.has_holes() => Some(staged.name() + SPARSE),
                 DataSource::Staged(staged) => Some(staged.name()),
                 DataSource::Stored(_) => None,
             },
@@ -360,8 +370,10 @@ impl Staging {
         if draft.is_retired {
             return self.lost_file().map(DataSource::Staged);
         }
-        if let Some(name) = &draft.staged {
+        if let Some(name) = draft.staged.as_deref().map(|it| it.trim_end_matches(SPARSE)) {
             if let Some(staged) = self.reopen(name, &self.directory.join(name))? {
+                let staged = staged.load_holes()?;
+                staged.open_base(self.opener(&draft.path));
                 return Ok(DataSource::Staged(Arc::new(staged)));
             }
             draft.recorded = None;

@@ -42,7 +42,7 @@ impl StagedFile {
     fn read_chunk(&self, range: Range<u64>) -> Result<Bytes> {
         let size = usize::try_from(range.end - range.start).unwrap_or(CHUNK).min(CHUNK);
         let mut chunk = vec![0; size];
-        if self.read(&mut chunk, range.start)? < size {
+        if self.read_until(&mut chunk, range.start, Some(range.end))? < size {
             return Err(Error::internal("a staged file is shorter than expected"));
         }
         Ok(chunk.into())

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::staging::StagedFile;
+use crate::{sparse::add_range, staging::StagedFile};
 
 /// With more ranges, the changes can't be merged.
 const RANGES_MAX: usize = 1 << 16;
@@ -178,14 +178,4 @@ impl ChangeSet {
         }
         true
     }
-}
-
-/// Adds `range` to sorted, disjoint `ranges`.
-pub(crate) fn add_range(ranges: &mut Vec<Range<u64>>, range: Range<u64>) {
-    let first = ranges.partition_point(|it| it.end < range.start);
-    let last = ranges.partition_point(|it| it.start <= range.end);
-    let joined = ranges
-        .drain(first..last)
-        .fold(range, |all, it| all.start.min(it.start)..all.end.max(it.end));
-    ranges.insert(first, joined);
 }

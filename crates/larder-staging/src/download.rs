@@ -1,25 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Copies stored versions to the staging disk, for a draft's first write and for readers.
+//! Brings the bytes of stored versions to the staging disk: for a draft's writes, and for programs
+//! that have a version open while it is removed.
+//!
+//! A large object is staged as holes, which are filled only where it is written; see
+//! [`crate::sparse`]. Any other file is copied whole.
 
 use std::{ops::Range, sync::Arc};
 
-use larder_client::FileHandle;
+use larder_client::Caller;
 use larder_core::{
-    Error, Result,
+    Error, FileStatus, Path, Result, StoreKind,
     request::{Wait, waiting},
+    unblock,
 };
-use tokio::task::spawn_blocking;
 
 use crate::{
     cancellation::Cancellation,
-    draft::{DataSource, Draft, StoredFile},
-    staging::{CHUNK, StagedFile, Staging},
+    draft::{DataSource, Draft, DraftState},
+    late::is_gone,
+    sparse::{BaseReader, StoredFile},
+    staging::{CHUNK, StagedFile, Staging, is_disk_full},
+    streaming::MULTIPART_LENGTH_MIN,
 };
 
 impl Draft {
-    /// Waits until a write or resize that returned `None` can be retried, first downloading the
-    /// stored version to the staging disk if necessary. With `length`, the file is also resized, so
-    /// that data beyond that length is not downloaded.
+    /// Waits until a write or resize that returned `None` can be retried, first staging the stored
+    /// version or downloading the blocks that the write needs. With `length`, a stored version is
+    /// also resized, so that data beyond that length is not downloaded.
     ///
     /// Fails if reading from the store or writing to the staging disk fails.
     pub async fn ready(
@@ -28,31 +35,63 @@ impl Draft {
         cancellation: &Cancellation,
     ) -> Result<()> {
         let advanced = self.upload_advanced.notified();
-        if matches!(self.source(), DataSource::Stored(_)) {
+        let DataSource::Staged(staged) = self.source() else {
             return self.stage(length, cancellation).await;
-        }
+        };
         if self.is_acknowledged() {
             return self.wait_for_upload().await;
         }
         if !self.lock().sending.is_empty() {
             advanced.await;
         }
+        for blocks in staged.take_wanted() {
+            // An upload or a rename replaces the version that has the bytes.
+            let _lock = waiting(Wait::Store, self.operation_lock.lock()).await;
+            let downloaded = self.staging.download(&staged, blocks.clone(), cancellation).await;
+            // As changed bytes, they stay on the disk until the write has come back.
+            staged.record_change(&blocks);
+            if let Err(error) = downloaded
+                && !self.make_room(&mut self.lock(), &staged, &error)
+            {
+                return Err(error);
+            }
+        }
         self.wait_for_room().await;
         Ok(())
     }
 
     /// Downloads the stored version to the staging disk if the draft is open. Call this before that
-    /// version is removed from the store.
+    /// version is removed from the store. Of a large file that is gone already, or does not fit on
+    /// the disk, only the changed bytes stay readable.
     pub async fn preserve(self: &Arc<Self>) -> Result<()> {
-        match self.source() {
-            DataSource::Stored(_) if self.is_open() => {
-                self.stage(None, &Cancellation::default()).await
-            }
-            _ => Ok(()),
+        if !self.is_open() {
+            return Ok(());
+        }
+        if matches!(self.source(), DataSource::Stored(_)) {
+            self.stage(None, &Cancellation::default()).await?;
+        }
+        if !self.lock().has_holes() {
+            return Ok(());
+        }
+        let _lock = self.operation_lock.lock().await;
+        match self.download_all().await {
+            Err(error) if is_gone(&error) || is_disk_full(&error) => Ok(()),
+            downloaded => downloaded,
         }
     }
 
-    /// Copies the store's version to local disk.
+    /// Fills all holes, if the disk has room for that. The caller holds the operation lock.
+    pub(crate) async fn download_all(&self) -> Result<()> {
+        let DataSource::Staged(staged) = self.source() else { return Ok(()) };
+        let missing = staged.holes().iter().map(|it| it.end - it.start).sum();
+        if missing == 0 {
+            return Ok(());
+        }
+        self.staging.check_fits(missing)?;
+        self.staging.download(&staged, 0..u64::MAX, &Cancellation::default()).await
+    }
+
+    /// Gives the draft a staged file with the content of its stored version.
     async fn stage(
         self: &Arc<Self>,
         length: Option<u64>,
@@ -60,21 +99,29 @@ impl Draft {
     ) -> Result<()> {
         let _lock = self.operation_lock.lock().await;
         let DataSource::Stored(file) = self.source() else { return Ok(()) };
-        let kept = file.handle.status().length.min(length.unwrap_or(u64::MAX));
+        let kept = 0..file.handle.status().length.min(length.unwrap_or(u64::MAX));
         let permit = Arc::clone(&file.read_permits).acquire_owned().await;
         let _permit = permit.expect("the semaphore is never closed");
         let draft = Arc::clone(self);
         let cancellation = cancellation.clone();
-        let copied = spawn_blocking(move || {
-            let filesystem = &draft.staging.filesystem;
-            let staged = Arc::new(draft.staging.create()?);
-            let copied = copy(&draft.staging, &file.handle, &staged, 0..kept, &cancellation);
-            let now = filesystem.clock().now().to_system_time();
-            let moved = copied
+        let staged = unblock(move || {
+            let staging = &draft.staging;
+            let staged = Arc::new(staging.create()?);
+            let ranges = std::slice::from_ref(&kept);
+            let taken = staging.take_ranges(&file, ranges, &staged, kept.end, &cancellation);
+            let now = staging.now();
+            let moved = taken
                 .and_then(|()| cancellation.run(|| draft.switch_to_staged(&staged, length, now)));
             moved.inspect_err(|_| staged.remove())
         });
-        waiting(Wait::Store, copied).await.map_err(Error::from_join)?
+        waiting(Wait::Store, staged).await?
+    }
+}
+
+impl DraftState {
+    /// Returns whether some of the draft's bytes are only in a stored version.
+    pub(crate) fn has_holes(&self) -> bool {
+        matches!(&self.source, DataSource::Staged(staged) if staged.has_holes())
     }
 }
 
@@ -87,35 +134,105 @@ impl Staging {
         staged.is_temporary = true;
         staged.put_label(file.handle.path())?;
         let staged = Arc::new(staged);
-        let all = 0..file.handle.status().length;
-        copy(self, &file.handle, &staged, all, &Cancellation::default())?;
+        self.copy(file, 0..file.handle.status().length, &staged, &Cancellation::default())?;
         self.copies.add(file.handle.path(), &staged);
         Ok(staged)
     }
-}
 
-/// Copies a range of `file` to `staged`, unless cancelled.
-pub(crate) fn copy(
-    staging: &Staging,
-    file: &FileHandle,
-    staged: &StagedFile,
-    Range { start, end }: Range<u64>,
-    cancellation: &Cancellation,
-) -> Result<()> {
-    let mut buffer = vec![0; CHUNK.min(usize::try_from(end).unwrap_or(CHUNK))];
-    let mut position = start;
-    while position < end {
-        let size = usize::try_from(end - position).unwrap_or(CHUNK).min(CHUNK);
-        let count = staging.filesystem.read_at(file, position, &mut buffer[..size])?;
-        if count == 0 {
-            return Err(Error::internal("a stored version is shorter than its reported length"));
+    /// Gives `staged` the bytes that `file` has in `ranges`, and the length `length`. Blocks.
+    pub(crate) fn take_ranges(
+        &self,
+        file: &Arc<StoredFile>,
+        ranges: &[Range<u64>],
+        staged: &StagedFile,
+        length: u64,
+        cancellation: &Cancellation,
+    ) -> Result<()> {
+        let ranges = Vec::from_iter(ranges.iter().filter(|it| !it.is_empty()).cloned());
+        let shared = length.min(file.handle.status().length);
+        if staged.has_holes() || self.may_have_holes(staged, file.handle.path(), shared) {
+            staged.set_length(length)?;
+            return staged.refer_to(self.reader(Arc::clone(file)), &ranges);
         }
-        staging.check_room(position, count)?;
-        cancellation.run(|| staged.write(&buffer[..count], position))?;
-        position += count as u64;
+        staged.forget_base();
+        ranges.into_iter().try_for_each(|it| self.copy(file, it, staged, cancellation))?;
+        staged.set_length(length)
     }
-    if start == 0 {
-        staged.unchanged.lock().record_download(file.status().version.clone(), end);
+
+    /// Fills the holes of `staged` in `range`.
+    async fn download(
+        self: &Arc<Self>,
+        staged: &Arc<StagedFile>,
+        range: Range<u64>,
+        cancellation: &Cancellation,
+    ) -> Result<()> {
+        let staging = Arc::clone(self);
+        let staged = Arc::clone(staged);
+        let cancellation = cancellation.clone();
+        let fill = move || {
+            staged.fill(range, |block, write| {
+                staging.check_room(block.start, (block.end - block.start) as usize)?;
+                cancellation.run(write)
+            })
+        };
+        waiting(Wait::Store, unblock(fill)).await?
     }
-    Ok(())
+
+    /// Makes a draft read its holes from its stored version, which is a copy of
+    /// `earlier`, or an upload of the draft since then.
+    pub(crate) fn follow_base(&self, state: &DraftState, earlier: Option<&FileStatus>) {
+        if let (DataSource::Staged(staged), Some(stored)) = (&state.source, state.target.stored())
+            && earlier.is_some_and(|it| staged.has_base(&it.version))
+        {
+            staged.replace_base(stored, self.opener(&state.path));
+        }
+    }
+
+    /// Returns whether `staged`, which has `length` bytes for `path`, may leave some in the store.
+    ///
+    /// A small file is sent in one request anyway. The files of other stores than object stores
+    /// change in place, and get another version when their mode or their links change.
+    pub(crate) fn may_have_holes(&self, staged: &StagedFile, path: &Path, length: u64) -> bool {
+        length >= MULTIPART_LENGTH_MIN
+            && self.filesystem.kind(&path.mount) == StoreKind::Objects
+            && !staged.is_backing()
+    }
+
+    /// Returns a function that opens a version of `path` for the holes of a staged file.
+    pub(crate) fn opener(&self, path: &Path) -> impl FnOnce(&FileStatus) -> Option<BaseReader> {
+        move |version| {
+            let _runtime = self.runtime.enter();
+            let handle = self.filesystem.reopen(&Caller::larder(), path, version.clone()).ok()?;
+            Some(self.reader(Arc::new(StoredFile::with_own_permits(handle))))
+        }
+    }
+
+    fn reader(&self, file: Arc<StoredFile>) -> BaseReader {
+        BaseReader { file, filesystem: Arc::clone(&self.filesystem), runtime: self.runtime.clone() }
+    }
+
+    /// Copies a range of `file` to `staged`, unless cancelled.
+    fn copy(
+        &self,
+        file: &StoredFile,
+        Range { start, end }: Range<u64>,
+        staged: &StagedFile,
+        cancellation: &Cancellation,
+    ) -> Result<()> {
+        let mut buffer = vec![0; CHUNK.min(usize::try_from(end).unwrap_or(CHUNK))];
+        let mut position = start;
+        while position < end {
+            let size = usize::try_from(end - position).unwrap_or(CHUNK).min(CHUNK);
+            let count = self.filesystem.read_at(&file.handle, position, &mut buffer[..size])?;
+            if count == 0 {
+                return Err(Error::internal(
+                    "a stored version is shorter than its reported length",
+                ));
+            }
+            self.check_room(position, count)?;
+            cancellation.run(|| staged.write(&buffer[..count], position))?;
+            position += count as u64;
+        }
+        Ok(())
+    }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A file that is being written.
 //!
-//! A draft starts out empty or as a stored version, and moves to local disk on the first write.
+//! A draft starts out empty or as a stored version, and gets a staged file on the first write.
 //!
 //! Locking: the state lock is held only for short system calls on that disk. Longer operations
 //! (copy, upload, rename, remove) take `operation_lock` first and the state lock second.
@@ -12,10 +12,10 @@
 
 use std::{ops::Range, sync::Arc};
 
-use larder_client::{FileHandle, Grant, LinkRequest};
+use larder_client::{Grant, LinkRequest};
 use larder_core::{Attributes, Error, FileStatus, Path, Result, StoreKind, Version, identity};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use crate::{
     adoption::StateGuard,
@@ -28,6 +28,7 @@ use crate::{
     queue::DraftEntries,
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
+    sparse::StoredFile,
     staging::{Completeness, StagedFile, Staging},
     stat::StatFields,
     streaming::{LastWrite, Streaming},
@@ -77,17 +78,18 @@ pub enum SaveTrigger {
 pub enum DataSource {
     /// A version in the store; nothing has been written yet.
     Stored(Arc<StoredFile>),
-    /// A file on the staging disk.
+    /// A file on the staging disk, whose holes a stored version may have to fill.
     Staged(Arc<StagedFile>),
 }
 
-/// An open version of a stored file.
-#[derive(Debug)]
-pub struct StoredFile {
-    /// The handle for reading it.
-    pub handle: FileHandle,
-    /// Limits the mount's reads that wait for the store.
-    pub read_permits: Arc<Semaphore>,
+impl DataSource {
+    /// Returns the stored version from which some of `range` must be read.
+    pub fn base_for(&self, range: &Range<u64>) -> Option<Arc<StoredFile>> {
+        match self {
+            Self::Stored(file) => Some(Arc::clone(file)),
+            Self::Staged(staged) => staged.base_for(range),
+        }
+    }
 }
 
 /// Counts the changes made to a draft, and how many of them have been saved to the store.
@@ -314,8 +316,10 @@ impl Draft {
 
     fn change_path(&self, renamer: &Grant, path: Path, event: TargetEvent) {
         let mut state = self.lock();
+        let earlier = state.target.stored().cloned();
         state.target.apply(event);
         state.path = path;
+        self.staging.follow_base(&state, earlier.as_ref());
         state.user = user_of(renamer);
         state.restart_streaming();
         self.update_record(&state);

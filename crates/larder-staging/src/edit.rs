@@ -7,13 +7,10 @@
 use std::{io, ops::Range, sync::Arc, time::SystemTime};
 
 use larder_core::{Error, Owners, Ownership, Result, StoreKind, attribute::field};
-use rustix::{
-    fs::{FallocateFlags, fallocate},
-    io::Errno,
-};
+use rustix::{fs::FallocateFlags, io::Errno};
 
 use crate::{
-    change_set::EditKind,
+    change_set::{ChangeSet, EditKind},
     creation::name_conflict,
     draft::{DataSource, Draft, DraftState, SaveTrigger},
     staging::{Completeness, DraftRecord, StagedFile},
@@ -34,11 +31,12 @@ impl Draft {
         begin: impl Fn(u64),
     ) -> Result<Option<()>> {
         let mut state = self.lock();
+        let offset = offset.unwrap_or(state.stat.length);
+        let end = checked_end(offset, bytes.len() as u64)?;
+        self.staging.keep_room_for(&state, &(offset..end));
         if state.awaits_first_part(&self.staging) {
             return Ok(None);
         }
-        let offset = offset.unwrap_or(state.stat.length);
-        let end = checked_end(offset, bytes.len() as u64)?;
         let is_at_end = is_append && offset <= state.stat.length;
         let kind = if is_at_end { EditKind::Append } else { EditKind::Write };
         let Some(staged) = self.prepare_write(&mut state, kind, offset..end)? else {
@@ -54,8 +52,12 @@ impl Draft {
         if let Err(error) = written {
             // Discard any partial write beyond the end of the file.
             let _ = staged.set_length(state.stat.length);
-            let has_room = !state.is_acknowledged() && state.make_room(&staged, &error);
-            return if has_room { Ok(None) } else { Err(error) };
+            if !self.make_room(&mut state, &staged, &error) {
+                return Err(error);
+            }
+            // The failed write has been recorded, and a merge would take it for done.
+            state.edits.unsaved = ChangeSet::unmergeable();
+            return Ok(None);
         }
         if is_append {
             state.edits.appended = state.bytes.made;
@@ -133,17 +135,23 @@ impl Draft {
         now: SystemTime,
     ) -> Result<Option<()>> {
         let mut state = self.lock();
-        let length = range.end - range.start;
         let kind = match flags {
             FallocateFlags::KEEP_SIZE => EditKind::Extend(0),
             _ if flags.is_empty() => EditKind::Extend(range.end),
             _ => EditKind::Other,
         };
-        let Some(staged) = self.prepare_write(&mut state, kind, range.clone())? else {
-            return Ok(None);
-        };
-        staged.unchanged.lock().record_change(&range);
-        let allocated = fallocate(&staged.file, flags, range.start, length);
+        let length = state.stat.length;
+        let mut changed = range.clone();
+        if let EditKind::Extend(length_min) = kind {
+            changed = range.start.max(length)..range.end.max(length);
+            self.staging.keep_room_for(&state, &range);
+            if self.staging.outgrows_disk(&state, &range) {
+                let grows = length_min > length;
+                return if grows { self.resize(&mut state, length_min, now) } else { Ok(Some(())) };
+            }
+        }
+        let Some(staged) = self.prepare_write(&mut state, kind, changed)? else { return Ok(None) };
+        let allocated = staged.allocate(&range, flags);
         if allocated == Err(Errno::OPNOTSUPP) {
             return Err(Error::unsupported("the staging disk does not support this allocation"));
         }
@@ -224,6 +232,9 @@ impl Draft {
             return Ok(None);
         }
         staged.check_not_dropped(&range)?;
+        if matches!(kind, EditKind::Append | EditKind::Write) && !staged.require(&range) {
+            return Ok(None);
+        }
         let staged = Arc::clone(staged);
         self.record_change(state);
         let becomes_partial = state.phase.is_linked() && !state.is_acknowledged();

@@ -6,6 +6,8 @@
 //! note, `NUMBER.kept` in the staging directory, records its path and why it was not uploaded.
 //! There is no note for a file of unknown origin, or for one kept by a release that did not write
 //! notes yet.
+//!
+//! A file that lacks some of its bytes is named `NAME.partial`, and its reason says so.
 
 use std::{
     fs::{self, DirBuilder},
@@ -22,6 +24,11 @@ use crate::{
     staging::{StagedFile, Staging, read_record, remove, remove_data},
 };
 
+/// What follows the name of a kept file that lacks some of its bytes.
+const PARTIAL: &str = ".partial";
+/// The longest name of a file on the staging disk.
+const NAME_MAX: usize = 255;
+
 /// A written file that was kept aside and will not be uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptFile {
@@ -31,6 +38,8 @@ pub struct KeptFile {
     pub length: u64,
     /// Its original path and the reason it was kept, if known.
     pub origin: Option<KeptOrigin>,
+    /// Whether it lacks some of its bytes, so that it must not be uploaded as it is.
+    pub is_partial: bool,
 }
 
 /// Returns the kept files in a staging directory.
@@ -39,11 +48,15 @@ pub fn list_kept(staging: &LocalPath) -> Vec<KeptFile> {
     let mut kept: Vec<KeptFile> = entries_of(staging.join(KEPT))
         .flat_map(|number| {
             let note = staging.join(number.file_name()).with_extension(NOTE);
-            let origin = KeptNote::read(&note).map(|it| it.origin);
+            let note = KeptNote::read(&note);
             entries_of(number.path()).map(move |entry| KeptFile {
                 local_path: entry.path(),
                 length: entry.metadata().map_or(0, |metadata| metadata.len()),
-                origin: origin.clone(),
+                origin: note.as_ref().map(|it| it.origin.clone()),
+                is_partial: note.as_ref().map_or_else(
+                    || entry.file_name().to_string_lossy().ends_with(PARTIAL),
+                    |it| it.is_partial,
+                ),
             })
         })
         .collect();
@@ -55,12 +68,13 @@ impl StagedFile {
     /// Keeps aside a file whose record is unreadable, for example after a machine crash.
     pub(crate) fn keep_unknown(&self) {
         let number = self.path.with_file_name(KEPT).join(self.path.file_name().unwrap_or_default());
-        let local_path = number.join("unknown");
+        let local_path = number.join(self.kept_name("unknown"));
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&number);
         let reason = "a written file was not uploaded: the record of its path is unreadable";
         match made.and_then(|()| move_data(&self.path, &local_path)) {
             Ok(()) => {
                 self.remove_record();
+                self.remove_log();
                 tracing::error!(kept = %local_path.display(), "{reason}");
             }
             Err(error) => tracing::error!(local_path = %self.path.display(), %error, "{reason}"),
@@ -70,19 +84,46 @@ impl StagedFile {
     /// Moves the file to the `kept` directory and returns its new path.
     fn keep(&self, note: &KeptNote) -> Result<PathBuf> {
         let number = self.path.with_file_name(KEPT).join(self.name());
-        let local_path = number.join(file_name(&note.origin.path));
+        let local_path = number.join(self.kept_name(file_name(&note.origin.path)));
         // Order matters: after a crash at any step, the next process can identify the data by its
         // record or note.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&number);
         let noted = made.and_then(|()| note.write(&self.path.with_extension(NOTE)));
-        let moved = noted.and_then(|()| match self.has_dropped_parts() {
+        let moved = noted.and_then(|()| match self.is_volatile() {
             // Its data is gone, so an empty file reports the loss.
             true => fs::write(&local_path, []),
             false => move_data(&self.path, &local_path),
         });
         moved.map_err(|error| self.failed(error))?;
         self.remove_record();
+        self.remove_log();
         Ok(local_path)
+    }
+
+    fn is_partial(&self) -> bool {
+        self.has_holes() || self.is_volatile()
+    }
+
+    fn kept_name(&self, name: &str) -> String {
+        if !self.is_partial() {
+            return name.to_owned();
+        }
+        format!("{}{PARTIAL}", &name[..name.floor_char_boundary(NAME_MAX - PARTIAL.len())])
+    }
+
+    /// Adds to `reason` what the kept file lacks.
+    fn explain_kept(&self, reason: &str) -> String {
+        if self.is_volatile() {
+            return format!("{reason}; the kept file is empty");
+        }
+        if !self.has_holes() {
+            return reason.to_owned();
+        }
+        format!(
+            "{reason}; the kept file has the changed bytes at their offsets, but lacks the ranges \
+             of the earlier version that {} lists as missing",
+            self.path.with_extension(NOTE).display()
+        )
     }
 }
 
@@ -109,8 +150,11 @@ impl Staging {
         path: &Path,
         reason: &str,
     ) -> Option<PathBuf> {
+        let reason = staged.explain_kept(reason);
         let note = KeptNote {
-            origin: KeptOrigin { path: path.clone(), why: reason.to_owned() },
+            origin: KeptOrigin { path: path.clone(), why: reason.clone() },
+            is_partial: staged.is_partial(),
+            missing: staged.holes(),
             is_unreported: true,
             was_queued: read_record(&staged.path).is_some_and(|it| it.queued.is_some()),
         };

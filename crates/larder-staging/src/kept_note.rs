@@ -2,7 +2,7 @@
 //! The note `NUMBER.kept`, which says where a file that was kept aside belongs, and whether a
 //! barrier has reported it.
 
-use std::{fs, io, path::Path as LocalPath};
+use std::{fs, io, ops::Range, path::Path as LocalPath};
 
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::Path;
@@ -33,6 +33,12 @@ pub(crate) struct KeptNote {
     /// Whether the file was in an upload queue, so that its program takes it to be written.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_queued: bool,
+    /// Whether the kept file lacks some of its bytes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_partial: bool,
+    /// The ranges in which the kept file lacks the bytes of the version that it has changed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) missing: Vec<Range<u64>>,
 }
 
 impl KeptNote {

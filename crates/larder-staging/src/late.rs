@@ -17,12 +17,15 @@
 //! attempt, so that a loser sends no data.
 
 use larder_client::{Caller, write::Precondition};
-use larder_core::{Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind, identity};
+use larder_core::{
+    Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind, Version, identity,
+};
 
 use crate::{
     draft::{DataSource, Draft, DraftState},
     lineage::{Lineage, Succession},
     own_upload::{TimeMatch, has_same_content},
+    staging::is_disk_full,
     upload_target::{Conflict, Creation, TargetEvent},
 };
 
@@ -156,12 +159,16 @@ impl Draft {
         let path = self.path();
         let found = self.staging.current_status(&Caller::larder(), &path).await?;
         if self.has_lost_base_to(found.as_ref()) {
-            return Err(self.lose_to_writer("another file has taken its name in the meantime"));
+            return Err(self
+                .lose_to_writer("another file has taken its name in the meantime")
+                .await);
         }
         if let Some(found) = found.as_ref().filter(|it| self.is_overtaken_by(it))
             && !self.was_sent(self.staging.filesystem.kind(&path.mount), &path, found).await?
         {
-            return Err(self.lose_to_writer("another client has written the file in the meantime"));
+            return Err(self
+                .lose_to_writer("another client has written the file in the meantime")
+                .await);
         }
         let (stored, is_late) = {
             let mut state = self.lock();
@@ -178,7 +185,9 @@ impl Draft {
         match &found {
             None if is_late || (self.staging.is_shared && stored.is_some()) => {
                 self.give_up_followers().await?;
-                return Err(self.lose_to_writer("another client removed the file in the meantime"));
+                return Err(self
+                    .lose_to_writer("another client removed the file in the meantime")
+                    .await);
             }
             None => self.lock().target.apply(TargetEvent::Reserved(Creation::OpenOrCreate)),
             Some(found)
@@ -195,12 +204,50 @@ impl Draft {
                 self.update_record(&state);
                 return Ok(true);
             }
-            Some(_) => return Err(self.lose_to_writer("the store now has a different version")),
+            Some(_) => {
+                return Err(self.lose_to_writer("the store now has a different version").await);
+            }
         }
         let mut state = self.lock();
         state.target.apply(TargetEvent::Followed(found));
+        self.staging.follow_base(&state, stored.as_ref());
         self.update_record(&state);
         Ok(true)
+    }
+
+    /// Returns the error of a failed upload, unless the version that has the draft's holes is gone.
+    /// Then the draft follows the store, or takes the bytes from the cache, or is set aside.
+    pub(crate) async fn explain_by_base(&self, error: Error) -> Error {
+        let path = self.path();
+        let has_store = self.staging.location_of(&path).is_some() && !self.is_relocated(&path);
+        if !(self.lock().has_holes() && has_store && self.has_unsaved_data()) {
+            return error;
+        }
+        let Ok(found) = self.staging.current_status(&Caller::larder(), &path).await else {
+            return error;
+        };
+        let lacks_holes = |version: Option<Version>| match self.source() {
+            DataSource::Staged(staged) => {
+                staged.has_holes() && !version.is_some_and(|it| staged.has_base(&it))
+            }
+            DataSource::Stored(_) => false,
+        };
+        if !lacks_holes(found.map(|it| it.version)) {
+            return error;
+        }
+        let changed = Error::unavailable(format!("{path} changed during its upload"));
+        if self.base_precondition(&self.lock()).is_some() {
+            match self.follow_store().await {
+                Ok(_) if !lacks_holes(self.stored()) => return changed,
+                Ok(_) => {}
+                Err(error) => return retry_if_changed(error),
+            }
+        }
+        match self.download_all().await {
+            Ok(()) => changed,
+            Err(error) if error.is_transient() && !is_disk_full(&error) => error,
+            Err(_) => self.lose_to_writer("the version that it changes is gone").await,
+        }
     }
 
     /// Returns whether `found` has the version of the draft's base, but is another file. Empty
@@ -245,7 +292,7 @@ impl Draft {
             return Ok(false);
         }
         let stored = self.staging.filesystem.reopen(&Caller::larder(), path, status.clone())?;
-        self.staging.starts_with(&staged, stored).await
+        self.staging.starts_with(&staged, stored, sent.modified).await
     }
 
     /// Records that the draft's data has not reached `link`, so that the next barrier fails.
@@ -262,7 +309,9 @@ impl Draft {
     }
 
     /// Like [`Self::give_way`], because another writer has changed the draft's base.
-    fn lose_to_writer(&self, reason: &str) -> Error {
+    /// The kept file is whole if the cache still has the base.
+    async fn lose_to_writer(&self, reason: &str) -> Error {
+        _ = self.download_all().await;
         let error = self.give_way(reason);
         let mut state = self.lock();
         if state.phase.is_abandoned() {
@@ -272,13 +321,13 @@ impl Draft {
     }
 
     /// Keeps the draft aside, and returns the error for its save. If the data cannot be moved, the
-    /// draft stays pending, unless it has dropped parts.
+    /// draft stays pending, unless its staged file is volatile.
     pub fn give_way(&self, reason: &str) -> Error {
         let mut state = self.lock();
         let message = format!("{} was not uploaded: {reason}", state.path);
         let DataSource::Staged(staged) = &state.source else { return Error::stale(message) };
         let is_kept = self.staging.keep_aside(staged, &state.path, reason).is_some();
-        if !is_kept && !staged.has_dropped_parts() {
+        if !is_kept && !staged.is_volatile() {
             return Error::unavailable(message + "; free space on the state disk to keep it aside");
         }
         state.abandon_unsaved();
@@ -303,9 +352,12 @@ impl DraftState {
         self.target.is_late() || self.is_acknowledged()
     }
 
-    /// Returns whether the last close wins, so that the next upload needs no precondition.
+    /// Returns whether the last close wins, so that the next upload needs no precondition. A draft
+    /// with holes can replace only the version that has their bytes.
     pub(crate) fn replaces_any_version(&self) -> bool {
-        self.began_empty() && self.edits.shared.is_none_or(|at| at < self.edits.emptied)
+        self.began_empty()
+            && self.edits.shared.is_none_or(|at| at < self.edits.emptied)
+            && !self.has_holes()
     }
 
     /// Returns whether the draft's writer began with an empty file.
@@ -323,8 +375,24 @@ impl DraftState {
         };
         let is_removed = self.target.stored().is_some() && found.is_none();
         let is_contested = self.began_empty() && self.edits.shared.is_some();
-        is_contested && !(self.target.is_late() || is_edited || is_removed)
+        is_contested && !(self.target.is_late() || self.has_holes() || is_edited || is_removed)
     }
+}
+
+/// Makes an upload begin again if another writer has replaced or removed the stored file while the
+/// draft was compared with it. The error of a draft that has lost is marked permanent.
+pub(crate) fn retry_if_changed(error: Error) -> Error {
+    match is_gone(&error) && !error.is_marked_permanent() {
+        true => {
+            Error::unavailable("the stored file changed during a comparison").with_source(error)
+        }
+        false => error,
+    }
+}
+
+/// Returns whether `error` says that a version was replaced or removed.
+pub(crate) fn is_gone(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound)
 }
 
 /// Returns whether `error` may mean that the precondition on a draft's base has failed.

@@ -25,7 +25,7 @@
 //! holds files that must not be uploaded, such as a `rewrite` whose writer was killed.
 //! `own_upload` recognizes an upload whose response never arrived. `streaming` sends the parts of
 //! a large draft while it is written, and `body` reads a staged file for an upload.
-//! The store copies the parts that are `unchanged`.
+//! A large file is `sparse`: the disk needs only its changed ranges, and the store copies the rest.
 //! `backing` lets a draft use the file that the kernel is reading directly.
 //! An upload records its `lineage`, so that another node can `rebase` its draft on it, and
 //! `merge` the `change_set` that it has not saved yet.
@@ -72,11 +72,11 @@ mod recover;
 mod refusal;
 mod rewrite;
 mod save;
+mod sparse;
 mod staging;
 mod stat;
 mod streaming;
 mod summary;
-mod unchanged;
 mod upload;
 mod upload_target;
 mod writer;
@@ -85,7 +85,7 @@ pub use backlog::StagingBacklog;
 pub use cancellation::{Cancellation, ChangeCancelled};
 pub use creation::name_conflict;
 pub use directory_rename::{DirectoryCopy, RENAME_FILES_MAX};
-pub use draft::{DataSource, Draft, OpenMode, SaveTrigger, StoredFile};
+pub use draft::{DataSource, Draft, OpenMode, SaveTrigger};
 pub use drafts::Drafts;
 pub use edit::checked_end;
 pub use journal::{DirectoryRename, RenameJournal};
@@ -103,6 +103,7 @@ pub use queue::{
 pub use recover::Recovery;
 pub use refusal::WriteRefusal;
 pub use save::UploadKind;
+pub use sparse::StoredFile;
 pub use staging::{StagedFile, Staging};
 pub use stat::StatFields;
 pub use streaming::RestoredTime;

@@ -12,7 +12,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use larder_client::{Caller, FileHandle};
+use larder_client::Caller;
 use larder_core::{
     Error, FileStatus, Owners, Ownership, PosixMetadata, Result, StoreKind, identity, unblock,
 };
@@ -21,9 +21,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     cancellation::Cancellation,
     change_set::{ChangeSet, ChangeShape, ReplacedBytes},
-    download::copy,
     draft::{DataSource, Draft, DraftState, attributes_to_keep},
     lineage::{Lineage, Succession},
+    sparse::StoredFile,
     staging::{CHUNK, StagedFile, Staging},
     upload_target::TargetEvent,
 };
@@ -32,7 +32,7 @@ use crate::{
 struct Merge {
     staging: Arc<Staging>,
     own: Arc<StagedFile>,
-    found: FileHandle,
+    found: Arc<StoredFile>,
     /// The lengths of the uploads whose outcome is unknown.
     doubts: Vec<u64>,
 }
@@ -40,7 +40,7 @@ struct Merge {
 enum MergePlan {
     /// Moves these bytes to the end.
     Append(Range<u64>),
-    /// Copies the other bytes, except for a `common` prefix.
+    /// Takes the other bytes, except for a `common` prefix.
     Fill { changes: ChangeSet, common: u64 },
 }
 
@@ -70,9 +70,10 @@ impl Draft {
         let staging = Arc::clone(&self.staging);
         let handle = staging.filesystem.reopen(&Caller::larder(), &self.path(), found.clone())?;
         let DataSource::Staged(own) = self.source() else { return Ok(false) };
-        let Some(plan) = self.begin_merge(found) else { return Ok(false) };
+        let Some(plan) = self.begin_merge(found, &own) else { return Ok(false) };
         let doubts = self.lock().edits.doubts.clone();
-        let merge = Merge { staging, own: Arc::clone(&own), found: handle, doubts };
+        let file = Arc::new(StoredFile::with_own_permits(handle));
+        let merge = Merge { staging, own: Arc::clone(&own), found: file, doubts };
         let merged = match plan {
             MergePlan::Append(tail) => self.move_tail(merge, tail).await.map(Some),
             MergePlan::Fill { changes, common } => {
@@ -105,7 +106,7 @@ impl Draft {
     }
 
     /// Holds off writes if the changes may apply to `found`.
-    fn begin_merge(&self, found: &FileStatus) -> Option<MergePlan> {
+    fn begin_merge(&self, found: &FileStatus, own: &StagedFile) -> Option<MergePlan> {
         let mut state = self.lock();
         if state.target.stored().is_none()
             && !state.may_join(found, self.staging.filesystem.kind(&state.path.mount))
@@ -114,6 +115,14 @@ impl Draft {
         }
         let has_changes = !state.bytes.are_saved();
         let plan = state.plan_merge(found).filter(|_| !has_changes || self.may_merge(&state))?;
+        // What the staged file shares with any other version says nothing about `found`.
+        if !own.has_base(&found.version) && !state.target.base().is_some_and(|it| own.has_base(it))
+        {
+            if own.has_holes() {
+                return None;
+            }
+            own.forget_base();
+        }
         state.sending = 0..u64::MAX;
         state.streaming.disable();
         Some(plan)
@@ -123,7 +132,7 @@ impl Draft {
     /// kernel reads directly must stay, so a crash while it is rewritten sets the draft aside.
     async fn move_tail(&self, merge: Merge, tail: Range<u64>) -> Result<Merged> {
         let own = Arc::clone(&merge.own);
-        let found_length = merge.found.status().length;
+        let found_length = merge.found.handle.status().length;
         let own_length = tail.end;
         let merged = unblock(move || merge.append_to_copy(tail)).await??;
         if self.backing_number().is_none() {
@@ -213,9 +222,9 @@ impl DraftState {
 }
 
 impl Merge {
-    /// Writes the found version to a new file, followed by the part of `tail` that it lacks.
+    /// Stages the found version in a new file, followed by the part of `tail` that it lacks.
     fn append_to_copy(&self, mut tail: Range<u64>) -> Result<Merged> {
-        let found_length = self.found.status().length;
+        let found_length = self.found.handle.status().length;
         for &sent in &self.doubts {
             if tail.start < sent && self.has_own_bytes(tail.start..sent)? {
                 tail.start = sent;
@@ -223,7 +232,8 @@ impl Merge {
         }
         let moved = found_length..found_length + tail.end.saturating_sub(tail.start);
         let staged = self.staging.create()?;
-        let copied = self.copy_found(0..found_length, &staged);
+        let all = 0..found_length;
+        let copied = self.take_found(std::slice::from_ref(&all), &staged, found_length);
         if let Err(error) = copied.and_then(|()| copy_range(&self.own, tail, &staged, moved.start))
         {
             staged.remove();
@@ -232,9 +242,9 @@ impl Merge {
         Ok(Merged { staged: Arc::new(staged), changes: ChangeSet::appended(moved) })
     }
 
-    /// Copies the found version around the written ranges. Returns `None` if it has changed one.
+    /// Takes the found version around the written ranges. Returns `None` if it has changed one.
     fn fill(&self, changes: ChangeSet, common: u64) -> Result<Option<Merged>> {
-        let found_length = self.found.status().length;
+        let found_length = self.found.handle.status().length;
         for replaced in changes.replaced.iter().filter(|it| it.range.end > common) {
             let is_intact = self.has_base_bytes(replaced)?
                 || (!self.doubts.is_empty() && self.has_own_bytes(replaced.range.clone())?);
@@ -242,10 +252,8 @@ impl Merge {
                 return Ok(None);
             }
         }
-        for gap in changes.unwritten_in(common..found_length) {
-            self.copy_found(gap, &self.own)?;
-        }
-        self.own.set_length(changes.end().max(found_length))?;
+        let gaps = changes.unwritten_in(common..found_length);
+        self.take_found(&gaps, &self.own, changes.end().max(found_length))?;
         self.own.update_digest()?;
         Ok(Some(Merged { staged: Arc::clone(&self.own), changes }))
     }
@@ -254,7 +262,7 @@ impl Merge {
         if let Some(digest) = digest {
             return Ok(xxh3_64(&self.read_found(range.clone())?) == *digest);
         }
-        for chunk in chunks(range.start..range.end.min(self.found.status().length)) {
+        for chunk in chunks(range.start..range.end.min(self.found.handle.status().length)) {
             if self.read_found(chunk)?.iter().any(|byte| *byte != 0) {
                 return Ok(false);
             }
@@ -273,12 +281,12 @@ impl Merge {
 
     /// Returns the part of `range` that the found version has.
     fn read_found(&self, range: Range<u64>) -> Result<Vec<u8>> {
-        let end = range.end.min(self.found.status().length);
+        let end = range.end.min(self.found.handle.status().length);
         let mut bytes = vec![0; end.saturating_sub(range.start) as usize];
         let mut done = 0;
         while done < bytes.len() {
             let offset = range.start + done as u64;
-            match self.staging.filesystem.read_at(&self.found, offset, &mut bytes[done..])? {
+            match self.staging.filesystem.read_at(&self.found.handle, offset, &mut bytes[done..])? {
                 0 => return Err(Error::internal("a stored version is shorter than its length")),
                 count => done += count,
             }
@@ -286,8 +294,8 @@ impl Merge {
         Ok(bytes)
     }
 
-    fn copy_found(&self, range: Range<u64>, to: &StagedFile) -> Result<()> {
-        copy(&self.staging, &self.found, to, range, &Cancellation::default())
+    fn take_found(&self, ranges: &[Range<u64>], to: &StagedFile, length: u64) -> Result<()> {
+        self.staging.take_ranges(&self.found, ranges, to, length, &Cancellation::default())
     }
 }
 

@@ -61,6 +61,7 @@ impl Draft {
         let mut state = self.lock();
         if state.target.stored().is_some_and(|it| it.version == base.version) {
             state.target.apply(TargetEvent::Followed(Some(copy)));
+            self.staging.follow_base(&state, Some(base));
             state.merged_access = None;
             self.update_record(&state);
         }

@@ -6,6 +6,7 @@
 //! counts there, and an empty file is never recognized.
 
 use std::{
+    ops::Range,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -105,7 +106,7 @@ impl Draft {
         let is_own = match self.source() {
             DataSource::Staged(staged) if is_contested && is_unchanged && sent.length > 0 => {
                 let handle = filesystem.reopen(&Caller::larder(), path, status.clone())?;
-                self.staging.starts_with(&staged, handle).await?
+                self.staging.starts_with(&staged, handle, sent.modified).await?
             }
             _ => time == TimeMatch::Same,
         };
@@ -132,14 +133,27 @@ impl Staging {
         optional(self.filesystem.stat(caller, request).await.and_then(|it| it.unless_stale(path)))
     }
 
-    /// Returns whether `staged` starts with all the data of `stored`.
+    /// Returns whether `staged` starts with all the data of `stored`. The bytes of holes may be
+    /// gone with their version, so for them the modification time that was `sent` is the evidence.
     pub(crate) async fn starts_with(
         &self,
         staged: &Arc<StagedFile>,
         stored: FileHandle,
+        sent: SystemTime,
     ) -> Result<bool> {
+        let status = stored.status();
+        let holes = staged.holes();
+        let has_holes_too = staged.has_base(&status.version)
+            || (TimeMatch::of(StoreKind::Objects, status, sent) == TimeMatch::Same
+                && holes.iter().all(|it| it.end <= status.length));
+        if !holes.is_empty() && !has_holes_too {
+            return Ok(false);
+        }
+        let starts = std::iter::once(0).chain(holes.iter().map(|it| it.end));
+        let ends = holes.iter().map(|it| it.start.min(status.length)).chain([status.length]);
+        let ranges = starts.zip(ends).map(|(start, end)| start..end).collect();
         let staged = Arc::clone(staged);
-        self.has_bytes_of(move |into, position| staged.read(into, position), stored).await
+        self.has_bytes_in(move |into, position| staged.read(into, position), stored, ranges).await
     }
 
     /// Returns whether `read`, which may block, starts with all the data of `stored`.
@@ -148,18 +162,30 @@ impl Staging {
         read: impl Fn(&mut [u8], u64) -> Result<usize> + Send + 'static,
         stored: FileHandle,
     ) -> Result<bool> {
+        let all = std::iter::once(0..stored.status().length).collect();
+        self.has_bytes_in(read, stored, all).await
+    }
+
+    async fn has_bytes_in(
+        &self,
+        read: impl Fn(&mut [u8], u64) -> Result<usize> + Send + 'static,
+        stored: FileHandle,
+        ranges: Vec<Range<u64>>,
+    ) -> Result<bool> {
         let filesystem = Arc::clone(&self.filesystem);
         let compared = spawn_blocking(move || {
             let mut local = vec![0; CHUNK];
             let mut remote = vec![0; CHUNK];
-            let mut position = 0;
-            while position < stored.status().length {
-                let count = filesystem.read_at(&stored, position, &mut remote)?;
-                let local_count = read(&mut local[..count], position)?;
-                if count == 0 || local[..local_count] != remote[..count] {
-                    return Ok(false);
+            for Range { start: mut position, end } in ranges {
+                while position < end {
+                    let size = (end - position).min(CHUNK as u64) as usize;
+                    let count = filesystem.read_at(&stored, position, &mut remote[..size])?;
+                    let local_count = read(&mut local[..count], position)?;
+                    if count == 0 || local[..local_count] != remote[..count] {
+                        return Ok(false);
+                    }
+                    position += count as u64;
                 }
-                position += count as u64;
             }
             Ok(true)
         });

@@ -9,9 +9,10 @@ use std::{ops::Range, sync::Arc};
 use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result};
 
 use crate::{
-    change_set::{ChangeSet, add_range},
-    draft::{DataSource, Draft, DraftState, MergedAccess, StoredFile, attributes_to_keep},
+    change_set::ChangeSet,
+    draft::{DataSource, Draft, DraftState, MergedAccess, attributes_to_keep},
     rewrite::KILLED,
+    sparse::{StoredFile, add_range},
     stat::StatFields,
     upload_target::TargetEvent,
 };

@@ -37,8 +37,7 @@ struct FileKeptAside {
     /// Where the file is kept on local disk.
     local_path: PathBuf,
     staged: Arc<StagedFile>,
-    /// The name under which the file was written.
-    path: Path,
+    record: DraftRecord,
 }
 
 /// A complete file whose close was not acknowledged. It is already visible as a draft.
@@ -118,7 +117,7 @@ impl Drafts {
                 aside.extend(local_path.map(|local_path| FileKeptAside {
                     local_path,
                     staged,
-                    path: record.path,
+                    record,
                 }));
                 continue;
             }
@@ -161,6 +160,14 @@ impl Draft {
         state.user = record.user;
         state.target = UploadTarget::recovered(record.replaces.clone());
         state.edits.unsaved = ChangeSet::unmergeable();
+        staged.open_base(staging.opener(&record.path));
+        // An upload or a rename must have the store copy the version that has the holes.
+        if let Some(base) = staged.needed_base()
+            && record.replaces.as_ref() == Some(&base.version)
+        {
+            state.target.apply(TargetEvent::Followed(Some(base)));
+            state.edits.edited = state.bytes.made;
+        }
         state.progress.since = bytes.modified().map_err(|error| staged.failed(error))?;
         state.recorded = Some(record.extent);
         if let Some(place) = record.queued {
@@ -207,9 +214,10 @@ impl Recovery {
             tracing::info!(path = %draft.path(), "uploading a file written by a previous process");
             upload(draft, sender);
         }
-        for FileKeptAside { local_path, staged, path } in self.aside {
+        for FileKeptAside { local_path, staged, record } in self.aside {
             // The upload may have completed after all.
-            if drafts.staging.is_stored(&path, &staged).await {
+            if drafts.staging.is_stored(&record, &staged).await {
+                let path = &record.path;
                 tracing::info!(%path, "removing a kept file because the store has identical data");
                 drafts.staging.discard(&local_path);
             }
@@ -218,14 +226,17 @@ impl Recovery {
 }
 
 impl Staging {
-    /// Returns whether the object at `path` has exactly the same data as `staged`.
-    async fn is_stored(&self, path: &Path, staged: &Arc<StagedFile>) -> bool {
+    /// Returns whether the object at the path of `record` has exactly the same data as `staged`.
+    async fn is_stored(&self, record: &DraftRecord, staged: &Arc<StagedFile>) -> bool {
+        let path = &record.path;
+        let sent = PosixMetadata::from_attributes(&record.attributes).modified;
+        let sent = sent.unwrap_or(SystemTime::UNIX_EPOCH);
         // Bypass the metadata cache: a stale entry would make the caller delete the only copy.
         let Ok(Some(version)) = self.version(path).await else { return false };
         let Ok(handle) = self.filesystem.open(&Caller::larder(), path).await else { return false };
         handle.status().version == version
             && staged.file.metadata().is_ok_and(|it| it.len() == handle.status().length)
-            && self.starts_with(staged, handle).await.unwrap_or(false)
+            && self.starts_with(staged, handle, sent).await.unwrap_or(false)
     }
 
     /// Returns the store's current version of `path`, if it exists.

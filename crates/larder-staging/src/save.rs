@@ -13,8 +13,9 @@ use tokio::task::spawn_blocking;
 
 use crate::{
     creation::name_conflict,
-    draft::{DataSource, Draft, DraftState, SaveTrigger, StoredFile},
+    draft::{DataSource, Draft, DraftState, SaveTrigger},
     progress::UploadProgress,
+    sparse::StoredFile,
     staging::Completeness,
     upload::{Destination, Purpose, Uploaded},
     upload_target::{Conflict, TargetEvent},
@@ -66,7 +67,7 @@ impl Draft {
         self.mark_saved(&mut self.lock(), uploaded);
         self.reopen(caller);
         // A file that has outgrown the disk is stored with the metadata of its upload's start.
-        if self.leave_dropped_file(caller)? && self.has_only_metadata_changes() {
+        if self.leave_volatile_file(caller)? && self.has_only_metadata_changes() {
             return Box::pin(self.save_locked(caller, trigger)).await;
         }
         Ok(())
@@ -190,6 +191,9 @@ impl Draft {
         let Uploaded { status, covers: snapshot } = uploaded;
         (state.bytes.saved, state.metadata.saved) = (snapshot.bytes.made, snapshot.metadata.made);
         state.progress = UploadProgress::since(snapshot.at);
+        if let DataSource::Staged(staged) = &state.source {
+            staged.finish_upload(&status, self.staging.opener(&state.path));
+        }
         state.target.apply(TargetEvent::Saved(status));
         // The writer that emptied the file may be gone, and the others only edit it.
         if state.writers > 1 || !state.edits.locked.is_empty() {

@@ -4,7 +4,7 @@
 //! `NUMBER` holds the data. `NUMBER.json` is its record, which exists exactly while the data has
 //! unsaved changes. So after a crash, data with a record is a complete or partial file, and data
 //! without one is garbage. The record says whether the file is complete; a partial file is kept
-//! aside (`kept`) instead of being uploaded.
+//! aside (`kept`) instead of being uploaded. Data with holes also has a log, `NUMBER.ranges`.
 //!
 //! A copy for readers has no record. Its *label*, `NUMBER-label`, holds its path, so that a purge
 //! finds the copy while no process has it open.
@@ -17,7 +17,6 @@ use std::{
     ffi::OsStr,
     fs::{self, DirBuilder, File, OpenOptions},
     io,
-    ops::Range,
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path as LocalPath, PathBuf},
     sync::{
@@ -42,7 +41,7 @@ use crate::{
     lineage::EditLog,
     mount_journal::MountJournal,
     queue::{Losses, QueuePlace, QueuedNames, UploadQueues},
-    unchanged::UnchangedBytes,
+    sparse::{RANGES, RangeMap, log_of},
 };
 
 /// The file that holds the kernel's boot id.
@@ -53,6 +52,9 @@ pub(crate) const CHUNK: usize = 1 << 20;
 
 /// The free space is checked whenever a file grows past a multiple of this.
 const SPACE_CHECK_BYTES: u64 = 64 << 20;
+
+/// The free space that data should leave for records and journals.
+const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// The file extension of a record.
 pub(crate) const RECORD: &str = "json";
@@ -118,9 +120,25 @@ pub(crate) enum Completeness {
     #[default]
     Unknown,
     /// Partial: a program may be in the middle of writing.
+    #[serde(alias = "sparse-part")]
     Part,
     /// Complete: a program closed or synced the file, and nothing has been written since.
+    #[serde(alias = "sparse-whole")]
     Whole,
+}
+
+impl DraftRecord {
+    /// Encodes the record. That of a file with holes has an `extent` that releases without holes
+    /// can't read, or they would upload the holes as zeros.
+    fn to_json(&self, has_holes: bool) -> serde_json::Result<Vec<u8>> {
+        if !has_holes {
+            return serde_json::to_vec(self);
+        }
+        let mut record = serde_json::to_value(self)?;
+        let is_whole = self.extent == Completeness::Whole;
+        record["extent"] = if is_whole { "sparse-whole" } else { "sparse-part" }.into();
+        serde_json::to_vec(&record)
+    }
 }
 
 /// A data file in the staging directory.
@@ -134,9 +152,8 @@ pub struct StagedFile {
     pub(crate) is_temporary: bool,
     /// How many bytes of a backing file its last digest has covered.
     pub(crate) digested: AtomicU64,
-    pub(crate) unchanged: Mutex<UnchangedBytes>,
-    /// The bytes that only an unfinished upload has; see `streaming/overflow`.
-    pub(crate) dropped: Mutex<Vec<Range<u64>>>,
+    /// Only [`crate::sparse`] can look into this.
+    pub(crate) ranges: Mutex<RangeMap>,
 }
 
 impl Staging {
@@ -226,6 +243,15 @@ impl Staging {
         Ok(())
     }
 
+    /// Fails like a full disk unless `count` more bytes leave room for records and journals.
+    pub(crate) fn check_fits(&self, count: u64) -> Result<()> {
+        let space = self.space()?;
+        match count.saturating_add(FREE_BYTES_MIN) <= space.f_bavail * space.f_frsize {
+            true => Ok(()),
+            false => Err(failed(&self.directory, io::ErrorKind::StorageFull.into())),
+        }
+    }
+
     /// Returns the current boot id.
     pub(crate) fn boot_id(&self) -> &str {
         &self.boot_id
@@ -248,7 +274,7 @@ impl Staging {
                     continue;
                 }
                 // The data was kept aside, but the process died before removing the record.
-                Some(RECORD) if path.with_extension("").symlink_metadata().is_err() => {
+                Some(RECORD | RANGES) if path.with_extension("").symlink_metadata().is_err() => {
                     remove(&path);
                     continue;
                 }
@@ -257,7 +283,9 @@ impl Staging {
             let record = read_record(&path);
             let file = OpenOptions::new().read(true).write(true).open(&path);
             match (file, record) {
-                (Ok(file), Some(record)) => recovered.push((StagedFile::new(file, path), record)),
+                (Ok(file), Some(record)) => {
+                    recovered.push((StagedFile::new(file, path).load_holes()?, record));
+                }
                 (Err(error), record) if path.is_symlink() => {
                     let file = record.map(|it| it.path.to_string());
                     tracing::error!(file, %error, "an unsaved edit was lost with its cache disk");
@@ -266,7 +294,7 @@ impl Staging {
                 }
                 (Err(error), _) => return Err(failed(&path, error)),
                 (Ok(file), None) => {
-                    let staged = StagedFile::new(file, path);
+                    let staged = StagedFile::new(file, path).load_holes()?;
                     match record_of(&staged.path).exists() || staged.changed_digest()?.is_some() {
                         true => {
                             self.losses.record_unknown(&staged.path);
@@ -318,8 +346,7 @@ impl StagedFile {
             is_purged: false.into(),
             is_temporary: false,
             digested: 0.into(),
-            unchanged: Mutex::default(),
-            dropped: Mutex::default(),
+            ranges: Mutex::default(),
         }
     }
 
@@ -328,16 +355,8 @@ impl StagedFile {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Writes all of `bytes` at `offset`.
-    pub(crate) fn write(&self, bytes: &[u8], offset: u64) -> Result<()> {
-        self.unchanged.lock().record_change(&(offset..offset + bytes.len() as u64));
-        self.file.write_all_at(bytes, offset).map_err(|error| self.failed(error))
-    }
-
-    /// Reads at `offset`. Returns fewer bytes than requested only at the end of the file. Blocks.
-    ///
-    /// Fails if the disk fails, or `Stale` if the file was purged.
-    pub fn read(&self, into: &mut [u8], offset: u64) -> Result<usize> {
+    /// Reads what the disk has at `offset`, which is zeros for a hole. Blocks.
+    pub(crate) fn read_raw(&self, into: &mut [u8], offset: u64) -> Result<usize> {
         let mut done = 0;
         while done < into.len() {
             match self.file.read_at(&mut into[done..], offset + done as u64) {
@@ -350,37 +369,15 @@ impl StagedFile {
         if self.is_purged.load(Ordering::SeqCst) {
             return Err(Error::stale("the file was purged"));
         }
-        self.check_not_dropped(&(offset..offset + done as u64))?;
         Ok(done)
-    }
-
-    pub(crate) fn has_dropped_parts(&self) -> bool {
-        !self.dropped.lock().is_empty()
-    }
-
-    /// Fails like a full disk if any of `bytes` was dropped.
-    pub(crate) fn check_not_dropped(&self, bytes: &Range<u64>) -> Result<()> {
-        if !self.dropped.lock().iter().any(|it| it.start < bytes.end && bytes.start < it.end) {
-            return Ok(());
-        }
-        let message = "a file that exceeds the state disk can only be written in order and \
-                       uploaded once; free space on that disk";
-        let cause = io::Error::from(io::ErrorKind::StorageFull);
-        Err(Error::unavailable(message).with_source(cause).permanent())
-    }
-
-    /// Truncates the file, or extends it with zeros.
-    pub(crate) fn set_length(&self, length: u64) -> Result<()> {
-        self.unchanged.lock().record_change(&(length..u64::MAX));
-        self.file.set_len(length).map_err(|error| self.failed(error))
     }
 
     /// Atomically writes the file's record, which makes the data recoverable.
     pub(crate) fn put_record(&self, record: &DraftRecord) -> Result<()> {
-        if self.has_dropped_parts() {
+        if self.is_volatile() {
             return Ok(());
         }
-        let text = serde_json::to_vec(record).map_err(|error| self.failed(error.into()))?;
+        let text = record.to_json(self.has_holes()).map_err(|error| self.failed(error.into()))?;
         let put = AtomicFile::new(&record_of(&self.path), Durability::Unsynced).write(text);
         put.map_err(|error| self.failed(error))
     }
@@ -401,6 +398,12 @@ impl StagedFile {
         // Remove the record first, so that it never refers to missing data.
         self.remove_record();
         remove_data(&self.path);
+        self.remove_log();
+    }
+
+    /// Removes the log of the file's holes, once the data has left the staging directory.
+    pub(crate) fn remove_log(&self) {
+        remove(&log_of(&self.path));
     }
 
     pub(crate) fn failed(&self, error: io::Error) -> Error {
@@ -455,6 +458,13 @@ pub(crate) fn failed(path: &LocalPath, error: io::Error) -> Error {
         _ => "check that disk",
     };
     Error::unavailable(format!("cannot stage written data in {shown}; {remedy}")).with_source(error)
+}
+
+/// Returns whether `error` says that the staging disk is full.
+pub(crate) fn is_disk_full(error: &Error) -> bool {
+    let cause = std::error::Error::source(error).and_then(|it| it.downcast_ref::<io::Error>());
+    let kind = cause.map(io::Error::kind);
+    matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }
 
 /// Local copies of versions that programs still read but the store no longer has.

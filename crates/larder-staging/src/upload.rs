@@ -19,11 +19,11 @@ use larder_core::{
 use crate::{
     change_set::ChangeSet,
     draft::{ChangeCounter, DataSource, Draft, DraftState, SaveTrigger},
-    late::may_be_conflict,
+    late::{may_be_conflict, retry_if_changed},
     lineage::Lineage,
     metadata_limit::{TimeSource, make_room},
     queue::is_permanent,
-    streaming::{Completion, PartSender},
+    streaming::{Completion, MULTIPART_LENGTH_MIN, PartSender},
     upload_target::TargetEvent,
 };
 
@@ -32,6 +32,9 @@ const UPLOAD_RETRIES: RetryPolicy =
     RetryPolicy::exponential(Duration::from_millis(100), Duration::from_secs(4))
         .with_retries_max(6)
         .with_retry_after_max(Duration::from_secs(4));
+
+/// The longest body that the adapter of an object store sends in one request.
+const SINGLE_REQUEST_MAX: u64 = 64 << 20;
 
 /// Why a draft is not uploaded after its mount has been pointed elsewhere.
 pub(crate) const RELOCATED: &str =
@@ -116,6 +119,10 @@ impl Draft {
                 self.give_way("its upload failed, and the state disk had no room for its data");
                 return Err(error);
             }
+            let error = match purpose {
+                Purpose::Save(_) => self.explain_by_base(error).await,
+                Purpose::Rename(_) => error,
+            };
             // The store takes this file only as one body. That does not make the save late.
             if method != tried && error.kind() == ErrorKind::Unsupported {
                 last_error = Some(error);
@@ -157,6 +164,9 @@ impl Draft {
             self.check_not_superseded().await.map_err(retry_if_changed)?;
             self.check_metadata_target().await?;
         }
+        if self.lock().is_due(purpose) {
+            self.prepare_holes(*method).await?;
+        }
         let Some(Attempt { request, to, covers, needs_base }) = self.prepare(purpose, *method)?
         else {
             return Ok(None);
@@ -187,7 +197,10 @@ impl Draft {
         if is_uncertain && !is_refused && to.path == self.path() {
             self.lock().record_doubt();
         }
-        if is_in_parts && error.kind() != ErrorKind::AlreadyExists {
+        // One body would have to download the holes.
+        let keeps_parts =
+            self.lock().has_holes() && (error.is_transient() || may_be_conflict(&error));
+        if is_in_parts && error.kind() != ErrorKind::AlreadyExists && !keeps_parts {
             *method = UploadMethod::Body;
         }
         if needs_base && may_be_conflict(&error) && !is_relocated {
@@ -201,6 +214,21 @@ impl Draft {
             }
         }
         Err(error)
+    }
+
+    /// Makes sure that an upload can read the holes of the staged file, if it has any.
+    async fn prepare_holes(&self, method: UploadMethod) -> Result<()> {
+        let DataSource::Staged(staged) = self.source() else { return Ok(()) };
+        // The mount may have been missing or reconfigured since the base was opened.
+        staged.open_base(self.staging.opener(&self.path()));
+        let length = self.stat().length;
+        let is_one_request = length < MULTIPART_LENGTH_MIN
+            || (method == UploadMethod::Body && length <= SINGLE_REQUEST_MAX);
+        // MinIO does not let an object be read during a conditional PUT to its key.
+        match is_one_request && self.has_unsaved_data() {
+            true => self.download_all().await,
+            false => Ok(()),
+        }
     }
 
     /// Builds the request for the unsaved changes, with a snapshot of the changes that it covers.
@@ -250,6 +278,9 @@ impl Draft {
                 None
             }
         };
+        if let DataSource::Staged(staged) = &state.source {
+            staged.begin_upload(state.stat.length);
+        }
         let mut attributes = state.upload_attributes();
         let path = to.path.clone();
         let staged = match &state.source {
@@ -272,7 +303,6 @@ impl Draft {
         let draft = Arc::clone(self);
         state.sending = 0..length;
         if let Some(sender) = sender {
-            staged.unchanged.lock().begin_upload(length);
             return SaveRequest::Parts(number, length, sender);
         }
         let body = staged.body(0..length, move |position| {
@@ -379,17 +409,5 @@ impl DraftState {
         let is_ready =
             if self.is_acknowledged() { self.is_due_in_queue() } else { self.writers == 0 };
         !self.is_saved() && (is_ready || !is_background)
-    }
-}
-
-/// Makes an upload begin again if another writer has replaced or removed the stored file while the
-/// draft was compared with it. The error of a draft that has lost is marked permanent.
-fn retry_if_changed(error: Error) -> Error {
-    let has_changed = matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound);
-    match has_changed && !error.is_marked_permanent() {
-        true => {
-            Error::unavailable("the stored file changed during a comparison").with_source(error)
-        }
-        false => error,
     }
 }

@@ -49,6 +49,8 @@ pub struct StoredRead {
     handle: u64,
     offset: u64,
     file: Arc<StoredFile>,
+    /// The staged file that is read, if `file` only fills its holes.
+    sparse: Option<Arc<StagedFile>>,
     /// The open file, if the read may be declined.
     buffered: Option<Arc<OpenFile>>,
 }
@@ -59,7 +61,16 @@ impl Vfs {
         let ReadArgs { handle, offset, length, is_buffered } = args;
         let (source, open) = self.handles.source(handle)?;
         let file = match source {
-            DataSource::Staged(staged) => return Ok(ReadSource::Staged(staged)),
+            DataSource::Staged(staged) => {
+                let Some(file) = staged.base_for(&range_at(offset, length)) else {
+                    return Ok(ReadSource::Staged(staged));
+                };
+                let vfs = Arc::clone(self);
+                let sparse = Some(staged);
+                let read =
+                    StoredRead { vfs, request, handle, offset, file, sparse, buffered: None };
+                return Ok(ReadSource::Stored(read));
+            }
             DataSource::Stored(file) => file,
         };
         if let Some(open) = &open
@@ -73,11 +84,24 @@ impl Vfs {
         }
         let vfs = Arc::clone(self);
         let buffered = open.filter(|_| is_buffered);
-        Ok(ReadSource::Stored(StoredRead { vfs, request, handle, offset, file, buffered }))
+        Ok(ReadSource::Stored(StoredRead {
+            vfs,
+            request,
+            handle,
+            offset,
+            file,
+            sparse: None,
+            buffered,
+        }))
     }
 
-    /// Returns where the data of a handle is now, if it has moved away from `old`.
-    async fn moved_source(&self, handle: u64, old: &Arc<StoredFile>) -> Option<DataSource> {
+    /// Returns where a range of a handle's data is now, if it has moved away from `old`.
+    async fn moved_source(
+        &self,
+        handle: u64,
+        range: &Range<u64>,
+        old: &Arc<StoredFile>,
+    ) -> Option<DataSource> {
         let find = || {
             self.handles
                 .files
@@ -85,7 +109,7 @@ impl Vfs {
                 .and_then(|open| self.handles.files.follow_inode(&open))
                 .ok();
             let (source, _) = self.handles.source(handle).ok()?;
-            (!matches!(&source, DataSource::Stored(it) if Arc::ptr_eq(it, old))).then_some(source)
+            source.base_for(range).is_none_or(|it| !Arc::ptr_eq(&it, old)).then_some(source)
         };
         if find().is_none() {
             self.handles.files.changes.all_settled(old.handle.path()).await;
@@ -117,13 +141,22 @@ impl StoredRead {
         &self.file.read_permits
     }
 
+    /// Returns whether the file is being written, so that a truncation can cut the read short.
+    pub fn is_of_staged_file(&self) -> bool {
+        self.sparse.is_some()
+    }
+
     /// Reads the range if all of it is cached, and returns the byte count. Poll this only once.
     pub async fn read_cached(&self, into: &mut [u8]) -> Option<usize> {
         if PeerDraftId::of(self.file.handle.status()).is_some() {
             return None;
         }
+        let file = match &self.sparse {
+            Some(staged) => &staged.base_for_all(&range_at(self.offset, into.len()))?,
+            None => &self.file,
+        };
         let handles = self.vfs.namespace.filesystem.handles();
-        handles.read_resident(&self.file.handle, self.offset, into).await
+        handles.read_resident(&file.handle, self.offset, into).await
     }
 
     /// Reads the range and returns the byte count, or `None` if it is declined as the read-around
@@ -135,6 +168,9 @@ impl StoredRead {
         let read = pin!(async {
             if PeerDraftId::of(file.handle.status()).is_some() {
                 return Box::pin(self.read_view(into)).await.map(Some);
+            }
+            if let Some(staged) = &self.sparse {
+                return Box::pin(self.read_sparse(staged, into)).await.map(Some);
             }
             let mut ahead = None;
             if let Some(open) = buffered.as_ref().filter(|it| it.faults.applies_to(range)) {
@@ -162,6 +198,13 @@ impl StoredRead {
         }
     }
 
+    async fn read_sparse(&self, staged: &StagedFile, into: &mut [u8]) -> Result<usize> {
+        match staged.read_async(into, self.offset).await {
+            Err(error) if is_outdated(&error) => self.read_moved(into, error).await,
+            read => read,
+        }
+    }
+
     async fn read_view(&self, into: &mut [u8]) -> Result<usize> {
         match self.read_from(&self.file, into).await {
             // The holder may have saved the file before it was lost.
@@ -178,7 +221,8 @@ impl StoredRead {
     }
 
     fn read_reserve(&self, into: &mut [u8]) -> Option<usize> {
-        let open = self.vfs.handles.files.get(self.handle).ok()?;
+        let open =
+            self.vfs.handles.files.get(self.handle).ok().filter(|_| self.sparse.is_none())?;
         let (bytes, _) = open.read_held(self.offset, into.len(), false)?;
         into[..bytes.len()].copy_from_slice(&bytes);
         Some(bytes.len())
@@ -187,16 +231,27 @@ impl StoredRead {
     /// Repeats a read that has failed with `error`, for as long as its data has moved.
     async fn read_moved(&self, into: &mut [u8], mut error: Error) -> Result<usize> {
         let mut file = Arc::clone(&self.file);
+        let range = range_at(self.offset, into.len());
         loop {
-            file = match self.vfs.moved_source(self.handle, &file).await {
-                Some(DataSource::Staged(staged)) => return staged.read(into, self.offset),
-                Some(DataSource::Stored(moved)) => moved,
-                None => return self.read_reserve(into).ok_or(error),
+            let Some(source) = self.vfs.moved_source(self.handle, &range, &file).await else {
+                return self.read_reserve(into).ok_or(error);
             };
-            match self.read_from(&file, into).await {
-                Err(again) if is_outdated(&again) => error = again,
-                read => return read,
+            let base = source.base_for(&range);
+            let read = match &source {
+                DataSource::Staged(staged) => staged.read_async(into, self.offset).await,
+                DataSource::Stored(moved) => self.read_from(moved, into).await,
+            };
+            match (read, base) {
+                (Err(again), Some(base)) if is_outdated(&again) => {
+                    error = again;
+                    file = base;
+                }
+                (read, _) => return read,
             }
         }
     }
+}
+
+fn range_at(offset: u64, length: usize) -> Range<u64> {
+    offset..offset.saturating_add(length as u64)
 }

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A file that is written in order may be larger than the state disk. Otherwise it fails, and replaces nothing."""
+"""The state disk limits what is not yet uploaded. A file that needs more fails, and replaces nothing."""
 
 import errno
 import os
@@ -46,6 +46,24 @@ def test_a_file_may_be_larger_than_the_state_disk(lake, data):
         assert lake.stored() == {"file": b"old"}
     assert zlib.crc32(lake.path.read_bytes()) == zlib.crc32(lake.stored()["file"]) == zlib.crc32(data)
     assert {key.lower(): it for key, it in lake.head("file")["Metadata"].items()} == {"mode": "0100600", "mtime": "5.000000000"}
+
+
+def test_it_may_be_preallocated_synced_and_patched(lake, data):
+    with open(lake.path, "w+b", 0) as file:
+        os.posix_fallocate(file.fileno(), 0, len(data))
+        file.write(data[:50 * MIB]), os.fsync(file.fileno()), file.write(data[50 * MIB:]), os.fsync(file.fileno())
+        os.pwrite(file.fileno(), b"patch", 20 * MIB)
+    assert zlib.crc32(lake.stored()["file"]) == zlib.crc32(data[:20 * MIB] + b"patch" + data[20 * MIB + 5:])
+
+
+@FULL
+def test_it_may_be_appended_to_and_removed_while_it_is_open(lake, data):
+    lake.put("log", data)
+    with open(lake.path.with_name("log"), "ab", 0) as file:
+        file.write(b"line"), os.fsync(file.fileno())
+        assert zlib.crc32(lake.stored()["log"]) == zlib.crc32(data + b"line")
+        os.unlink(file.name), file.write(b"more")
+    assert lake.keys() == ["file"]
 
 
 @FULL

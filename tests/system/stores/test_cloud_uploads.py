@@ -196,6 +196,15 @@ def test_a_lost_response_to_the_commit_is_no_conflict(cloud, start):
     assert_only(cloud, larder, content(2))
 
 
+@FULL
+def test_an_append_streams_the_stored_bytes_through(cloud, start):
+    cloud.put(content(3))
+    with create(larder := start(cloud), "ab") as file:
+        file.write(b"line")
+        assert sum(it.stat().st_blocks for it in larder.state.glob("staging/*")) < 1000
+    assert_only(cloud, larder, content(3) + b"line")
+
+
 def test_the_writer_that_closes_last_wins(cloud, start):
     cloud.put(b"old")
     with create(larder := start(cloud)) as file:

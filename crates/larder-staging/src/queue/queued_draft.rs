@@ -235,14 +235,14 @@ impl Draft {
         state.entries.0 = Entered::Acknowledged(closes);
     }
 
-    /// A backing file can change at any time, and one with dropped parts can't be recovered. After
+    /// A backing file can change at any time, and a volatile one can't be recovered. After
     /// a failed save, the next close should report the outcome.
     fn may_be_queued(&self, state: &DraftState, staged: &StagedFile) -> bool {
         let is_tried = state.target.is_late() || state.target.attempt().is_some();
         matches!(state.phase, Phase::Creating | Phase::Linked)
             && !state.bytes.are_saved()
             && !(is_tried || state.is_incomplete())
-            && !(staged.has_dropped_parts() || staged.is_backing())
+            && !(staged.is_volatile() || staged.is_backing())
             && !state.has_lost_name()
             && self.check_not_lost(state).is_ok()
     }

@@ -3,8 +3,8 @@
 //!
 //! Staged files are not synced, so after a reboot they may be incomplete. But a server that is told
 //! to stop syncs its queue, and then writes `queue.synced`: a digest of each queued change, with
-//! the length of its data. If the machine goes down before the uploads are done, the next start
-//! resumes the queue.
+//! the length and the holes of its data. If the machine goes down before the uploads are done,
+//! the next start resumes the queue.
 //!
 //! A queued file changes only by appends, so an equal digest means equal data. The queue counts
 //! only as a whole, because a removal must not outlive an upload that it has to follow.
@@ -26,6 +26,7 @@ use super::name_record::{NAME_RECORD, files_with_extension};
 use crate::{
     backlog::StagingBacklog,
     key_directories::staging_directories,
+    sparse::log_of,
     staging::{RECORD, failed, read_boot_id, read_record},
 };
 
@@ -119,7 +120,8 @@ impl QueuedRecord {
         let mut fields: BTreeMap<String, Value> =
             serde_json::from_slice(&fs::read(&file).ok()?).ok()?;
         let boot_id = fields.remove(BOOT_ID_FIELD)?.as_str()?.to_owned();
-        let text = serde_json::to_vec(&(file.file_name()?.to_str()?, &fields, length)).ok()?;
+        let mut text = serde_json::to_vec(&(file.file_name()?.to_str()?, &fields, length)).ok()?;
+        text.extend(fs::read(log_of(&file)).unwrap_or_default());
         Some(Self { file, fields, boot_id, digest: xxh3_64(&text) })
     }
 

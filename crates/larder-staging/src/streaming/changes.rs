@@ -15,7 +15,7 @@ use std::{
 use larder_core::{FileStatus, StoreKind};
 
 use super::{
-    layout::{Layout, PART_SIZE},
+    layout::{Layout, MULTIPART_LENGTH_MIN, PART_SIZE},
     parts::PartTable,
     sender::{PartSender, SharedParts, UploadSpec},
     state::StreamedUpload,
@@ -27,8 +27,6 @@ use crate::{
     upload::Destination,
 };
 
-/// Shorter files are not uploaded in parts.
-const LENGTH_MIN: u64 = 2 * PART_SIZE;
 /// Maximum number of uploads that are begun between two saves.
 const UPLOADS_MAX: u8 = 3;
 /// How much older than the last write an upload may become, plus [`TIME_ERROR_PER_PART`]. A slower
@@ -93,7 +91,7 @@ impl Draft {
     ) -> Option<PartSender> {
         let Streaming { upload, has_outdated_metadata, .. } = std::mem::take(&mut state.streaming);
         let length = state.stat.length;
-        if length < LENGTH_MIN {
+        if length < MULTIPART_LENGTH_MIN {
             return None;
         }
         if state.has_dropped_parts() {
@@ -152,7 +150,7 @@ impl DraftState {
 /// Returns whether the store could copy at least one part of `staged` from `base`.
 fn shares_a_part(staged: &StagedFile, base: &FileStatus) -> bool {
     let mut parts = (0..base.length / PART_SIZE).map(|it| it * PART_SIZE..(it + 1) * PART_SIZE);
-    !staged.is_backing() && parts.any(|it| staged.unchanged.lock().contains(&base.version, &it))
+    !staged.is_backing() && parts.any(|it| staged.is_in(&base.version, &it))
 }
 
 /// Returns whether `time` is too far before `modified` to stand for it, in a file of `parts` parts.

@@ -5,6 +5,8 @@ use std::ops::Range;
 
 /// The usual size of a part.
 pub(super) const PART_SIZE: u64 = 16 << 20;
+/// Shorter files are not uploaded in parts.
+pub(crate) const MULTIPART_LENGTH_MIN: u64 = 2 * PART_SIZE;
 /// Maximum number of parts.
 const PARTS_MAX: u32 = 10_000;
 /// The count and size of the parts of a file whose length is unknown. They are equal for the first

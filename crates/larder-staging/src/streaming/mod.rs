@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Uploads a large draft to an object store in parts while it is being written.
 //!
-//! The staged file stays the only source of truth. A part is sent from it once it has been written,
+//! The staged file stays the source of truth. A part is sent from it once it has been written,
 //! and again if it changes. Only a save completes the upload, so the store shows nothing before.
 //! Whatever goes wrong, the upload is aborted and the save sends the whole file. Nothing here is
 //! persisted: the store adapter journals the upload id, and the next process aborts the upload.
@@ -24,6 +24,7 @@ mod sender;
 mod state;
 mod times;
 
+pub(crate) use layout::MULTIPART_LENGTH_MIN;
 pub(crate) use sender::{Completion, PartSender};
 pub(crate) use state::{LastWrite, Streaming};
 pub use times::RestoredTime;

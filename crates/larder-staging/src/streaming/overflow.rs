@@ -1,32 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets a file that is written in order outgrow the staging disk.
+//! Lets a file outgrow the staging disk, which then limits only what the store lacks.
 //!
-//! A write that finds the disk full *drops* the parts that the store has: they become holes in the
-//! staged file. From then on, only the running upload can save the draft. Whatever needs a dropped
-//! byte fails with the error that the write would have had.
-//!
-//! Such a file is unlinked before its first hole, so no later process takes the holes for data.
+//! When the disk runs short, a draft first gives up the bytes that its stored version has too. It
+//! can read those back. If the disk is full even so, a write *drops* the parts that the running
+//! upload has. Until that upload is completed, nothing else can save the draft, and whatever needs
+//! a dropped byte fails with the error that the write would have had.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use larder_client::Caller;
 use larder_core::{Error, Result};
-use rustix::fs::{FallocateFlags, StatVfs, fallocate};
-use tokio::sync::Semaphore;
 
+use super::layout::PART_SIZE;
 use crate::{
-    change_set::{ChangeSet, add_range},
-    draft::{DataSource, Draft, DraftState, StoredFile},
-    staging::{StagedFile, Staging},
+    change_set::ChangeSet,
+    draft::{DataSource, Draft, DraftState},
+    phase::Phase,
+    sparse::StoredFile,
+    staging::{CHUNK, Completeness, StagedFile, Staging, is_disk_full},
 };
 
-/// The free space that writes leave until the store has an upload's first part.
-const FREE_BYTES_MIN: u64 = 8 << 20;
+/// The free space that a file needs to outgrow the disk: for its first part, which stays, and for
+/// one that is being written or sent.
+const STREAMING_ROOM: u64 = 2 * PART_SIZE;
 /// How often a write checks whether the store has received another part.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The reads of such a file that may wait for the store, between its save and its last close.
-const WAITING_READS_MAX: usize = 16;
-const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
 
 impl Draft {
     /// Returns whether the draft has outgrown the disk, so that it can be uploaded only once.
@@ -41,16 +39,99 @@ impl Draft {
         }
     }
 
-    /// Makes a saved draft with dropped parts read its stored version. Returns whether it did.
-    pub(crate) fn leave_dropped_file(&self, caller: &Caller) -> Result<bool> {
+    /// Makes a saved draft whose staged file is volatile read its stored version. Returns whether
+    /// it did.
+    pub(crate) fn leave_volatile_file(&self, caller: &Caller) -> Result<bool> {
         let mut state = self.lock();
-        let is_due = state.has_dropped_parts() && state.bytes.are_saved();
+        let is_volatile = matches!(&state.source, DataSource::Staged(it) if it.is_volatile());
+        let is_due = is_volatile && state.bytes.are_saved();
         let Some(stored) = state.target.stored().filter(|_| is_due) else { return Ok(false) };
         let handle = self.staging.filesystem.reopen(caller, &state.path, stored.clone())?;
-        let read_permits = Arc::new(Semaphore::new(WAITING_READS_MAX));
-        state.source = DataSource::Stored(Arc::new(StoredFile { handle, read_permits }));
+        state.source = DataSource::Stored(Arc::new(StoredFile::with_own_permits(handle)));
         state.recorded = None;
         Ok(true)
+    }
+
+    /// Frees what the store has if `error` says that the disk is full. Returns whether the failed
+    /// write should be repeated, because there is more room now or soon will be.
+    pub(crate) fn make_room(
+        &self,
+        state: &mut DraftState,
+        staged: &StagedFile,
+        error: &Error,
+    ) -> bool {
+        if !is_disk_full(error)
+            || state.is_acknowledged()
+            || staged.is_backing()
+            || !staged.can_punch()
+        {
+            return false;
+        }
+        if self.staging.may_release(state) && self.staging.release_unchanged(state) {
+            return true;
+        }
+        let Some(parts) = state.streaming.running_parts() else {
+            // Once a save has ended, its bytes are unchanged ones.
+            state.streaming.needs_room = state.progress.upload_length.is_some()
+                && self.staging.may_have_holes(staged, &state.path, state.stat.length);
+            return state.streaming.needs_room;
+        };
+        // Ask in this order, so that a part that arrives in between is not missed.
+        let is_sending = parts.keep_sending();
+        let mut sent = Vec::from_iter(parts.table.lock().sent());
+        sent.retain(|part| staged.check_not_dropped(part).is_ok());
+        if sent.is_empty() {
+            state.streaming.needs_room = is_sending;
+            return is_sending;
+        }
+        if !staged.has_dropped_parts() {
+            let path = &state.path;
+            tracing::warn!(%path, "the state disk is full; dropping the uploaded parts of a file");
+        }
+        state.edits.unsaved = ChangeSet::unmergeable();
+        staged.drop_parts(&sent)
+    }
+}
+
+impl Staging {
+    /// Frees a draft's unchanged bytes if writing `range` could leave the disk without room for
+    /// the records of the next save.
+    pub(crate) fn keep_room_for(&self, state: &DraftState, range: &Range<u64>) {
+        let is_due = state.recorded != Some(Completeness::Part)
+            || range.start / CHUNK as u64 != range.end / CHUNK as u64;
+        if is_due && self.may_release(state) && self.check_fits(range.end - range.start).is_err() {
+            self.release_unchanged(state);
+        }
+    }
+
+    /// Returns whether a preallocation of `range` should reserve no space. The file will pass
+    /// through the disk, and never needs all of it at once.
+    pub(crate) fn outgrows_disk(&self, state: &DraftState, range: &Range<u64>) -> bool {
+        let DataSource::Staged(staged) = &state.source else { return false };
+        let fits = |count| self.check_fits(count).is_ok();
+        state.phase.is_linked()
+            && self.may_have_holes(staged, &state.path, range.end)
+            && !fits(range.end - range.start)
+            && (state.streaming.running_parts().is_some() || fits(STREAMING_ROOM))
+    }
+
+    /// Returns whether the draft may rely on the store to keep its stored version.
+    fn may_release(&self, state: &DraftState) -> bool {
+        let (DataSource::Staged(staged), Some(base)) = (&state.source, state.target.stored())
+        else {
+            return false;
+        };
+        matches!(state.phase, Phase::Creating | Phase::Linked)
+            && !(state.is_acknowledged() || state.target.is_in_doubt())
+            && self.may_have_holes(staged, &state.path, base.length)
+    }
+
+    fn release_unchanged(&self, state: &DraftState) -> bool {
+        let (DataSource::Staged(staged), Some(base)) = (&state.source, state.target.stored())
+        else {
+            return false;
+        };
+        staged.release_unchanged(base, self.opener(&state.path))
     }
 }
 
@@ -58,50 +139,15 @@ impl DraftState {
     /// Returns whether a write should wait, because it may fill the disk before the upload has
     /// written its journal entry there.
     pub(crate) fn awaits_first_part(&mut self, staging: &Staging) -> bool {
-        let is_full = |space: StatVfs| space.f_bavail * space.f_frsize < FREE_BYTES_MIN;
         self.streaming.needs_room = self.streaming.running_parts().is_some_and(|parts| {
             let has_sent = parts.table.lock().sent().next().is_some();
-            !has_sent && staging.space().is_ok_and(is_full) && parts.keep_sending()
+            let is_full = || staging.check_fits(0).is_err_and(|it| is_disk_full(&it));
+            !has_sent && is_full() && parts.keep_sending()
         });
         self.streaming.needs_room
-    }
-
-    /// Drops the sent parts if `error` says that the disk is full. Returns whether the failed write
-    /// should be repeated, because there is more room now or soon will be.
-    pub(crate) fn make_room(&mut self, staged: &StagedFile, error: &Error) -> bool {
-        let Some(parts) = self.streaming.running_parts() else { return false };
-        let punch = |start, length| fallocate(&staged.file, PUNCH, start, length).is_ok();
-        if !is_disk_full(error) || staged.is_backing() || !punch(self.stat.length, 1) {
-            return false;
-        }
-        // The failed write has been recorded, and a merge would take it for done.
-        self.edits.unsaved = ChangeSet::unmergeable();
-        // Ask in this order, so that a part that arrives in between is not missed.
-        let is_sending = parts.keep_sending();
-        let mut sent = Vec::from_iter(parts.table.lock().sent());
-        sent.retain(|part| staged.check_not_dropped(part).is_ok());
-        if sent.is_empty() {
-            self.streaming.needs_room = is_sending;
-            return is_sending;
-        }
-        if !staged.has_dropped_parts() {
-            let path = &self.path;
-            tracing::warn!(%path, "the state disk is full; dropping the uploaded parts of a file");
-            staged.remove();
-        }
-        sent.into_iter().all(|part| {
-            add_range(&mut staged.dropped.lock(), part.clone());
-            punch(part.start, part.end - part.start)
-        })
     }
 
     pub(crate) fn has_dropped_parts(&self) -> bool {
         matches!(&self.source, DataSource::Staged(staged) if staged.has_dropped_parts())
     }
-}
-
-fn is_disk_full(error: &Error) -> bool {
-    let cause = std::error::Error::source(error).and_then(|it| it.downcast_ref::<io::Error>());
-    let kind = cause.map(io::Error::kind);
-    matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }

@@ -107,9 +107,7 @@ impl PartSender {
             // If the task has ended, its result says why.
             let _ = sender.send(completion);
         }
-        let status = (&mut self.task).await.map_err(Error::from_join)??;
-        self.spec.staged.unchanged.lock().finish_upload(status.version.clone());
-        Ok(status)
+        (&mut self.task).await.map_err(Error::from_join)?
     }
 }
 
@@ -182,7 +180,7 @@ async fn send(
     range: Range<u64>,
 ) -> Result<()> {
     // The first part is sent after the close, and no byte may change until the store has it.
-    let can_read_all = index == 0 && !spec.staged.has_dropped_parts();
+    let can_read_all = index == 0 && !(spec.staged.has_dropped_parts() || spec.staged.has_holes());
     let final_length = parts.table.lock().final_length().filter(|_| can_read_all);
     let staged = Arc::clone(&spec.staged);
     let parts = Arc::clone(parts);
@@ -194,13 +192,13 @@ async fn send(
         };
         ready(Ok(staged.body(range.start..range.end, check))).boxed()
     });
-    let is_in = |base: &FileStatus| spec.staged.unchanged.lock().contains(&base.version, &range);
-    let is_unchanged = spec.base.as_ref().is_some_and(is_in);
+    let is_unchanged = spec.base.as_ref().is_some_and(|it| spec.staged.is_in(&it.version, &range));
+    let is_at_hand = is_unchanged && spec.staged.is_at_hand(&range).await;
     let number = index + 1;
     let range = ByteRange::new(range.start, range.end);
     let part = FilePart { number, range, read_for_checksum: Arc::clone(&read), read, final_length };
     match is_unchanged {
-        true => upload.send_unchanged(&spec.writer, part).await,
+        true => upload.send_unchanged(&spec.writer, part, is_at_hand).await,
         false => upload.send(&spec.writer, part).await,
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     vfs::Vfs,
 };
 
-/// How often a change starts again because another node has replaced the version that it copies.
+/// How often a change starts again because another node has replaced the version that it reads.
 const STAGE_RETRIES_MAX: u32 = 2;
 
 /// The kind of a change, which decides to which stored versions it may be applied.
@@ -172,7 +172,7 @@ impl Vfs {
         }
     }
 
-    /// Waits until `draft` can be changed. Its first change copies the stored version, which
+    /// Waits until `draft` can be changed. It may need bytes of the stored version, which
     /// another node may have replaced by then. A claim keeps that from happening again.
     async fn stage(&self, draft: &Arc<Draft>, kind: ChangeKind) -> Result<()> {
         let (length, least) = match kind {
@@ -235,6 +235,8 @@ fn ends_with(draft: &Draft, bytes: &[u8]) -> bool {
     let DataSource::Staged(staged) = draft.source() else { return false };
     let offset = draft.stat().length.saturating_sub(bytes.len() as u64);
     let mut end = vec![0; bytes.len()];
+    // Appended bytes are on the disk.
     draft.has_unsaved_data()
+        && staged.base_for(&(offset..u64::MAX)).is_none()
         && staged.read(&mut end, offset).is_ok_and(|count| end[..count] == *bytes)
 }

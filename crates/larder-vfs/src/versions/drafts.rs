@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use larder_client::FileHandle;
 use larder_core::{Error, FileStatus, Result, page::SMALL_FILE_MAX};
-use larder_staging::{DataSource, Draft, OpenMode};
+use larder_staging::{Draft, OpenMode};
 
 use super::state::Versions;
 use crate::{
@@ -97,8 +97,8 @@ impl Versions {
     /// Copies an open draft to the staging disk, before its version is removed from the store. Only
     /// a writer needs that to succeed.
     pub(crate) async fn preserve_draft(&self, draft: &Arc<Draft>) -> Result<()> {
-        match draft.source() {
-            DataSource::Stored(file) if draft.has_no_writer() => {
+        match draft.source().base_for(&(0..u64::MAX)) {
+            Some(file) if draft.has_no_writer() => {
                 if self.handles.files.may_copy(&file).await {
                     _ = draft.preserve().await;
                 }

@@ -23,6 +23,8 @@ pub(super) struct FailedUpload {
     bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_partial: bool,
 }
 
 /// Lists the failed uploads in a state directory.
@@ -33,12 +35,12 @@ pub(super) fn list(state: &Path) -> Vec<FailedUpload> {
 
 impl From<KeptFile> for FailedUpload {
     fn from(file: KeptFile) -> Self {
-        let KeptFile { local_path: place, length, origin } = file;
+        let KeptFile { local_path: place, length, origin, is_partial } = file;
         let (path, why) = match origin {
             Some(KeptOrigin { path, why }) => (Some(path.to_string()), Some(why)),
             None => (None, None),
         };
-        Self { path, place: place.display().to_string(), bytes: length, why }
+        Self { path, place: place.display().to_string(), bytes: length, why, is_partial }
     }
 }
 
@@ -50,6 +52,12 @@ impl FailedUpload {
         let why = self.why.as_deref().unwrap_or("see the log for the cause");
         let name = if self.path.is_some() { &path } else { "a written file" };
         let size = ByteSize(self.bytes);
+        if self.is_partial {
+            return format!(
+                "{name} was not uploaded ({size}): {why}; do not upload {place}, which is not the \
+                 whole file: take your changes from it, and run `rm {place}`"
+            );
+        }
         format!(
             "{name} was not uploaded ({size}): {why}; run `larder put {place} {path}` to upload \
              it, overwriting any current version, or `rm {place}` to discard it"

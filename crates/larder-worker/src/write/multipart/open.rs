@@ -3,6 +3,7 @@
 //! stored file. The parts are cached as they are sent.
 
 use std::{
+    future::ready,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -107,15 +108,15 @@ impl OpenUpload for WorkerUpload {
         }
         let FilePart { number, range, .. } = *part;
         self.last_number.fetch_max(number, Ordering::Relaxed);
-        // The next edit would otherwise download the file.
+        // The part stays cached if the caller has its bytes at hand.
         if let Some(cached) = self.cached.clone() {
             cached.announce(number);
-            let body = (part.read_for_checksum)(range).await?;
-            let offset = Some(range.start);
-            if let (Some(part), mut body) =
-                cached.cache_part_at(number, offset, range.length(), body)
+            cached.accept(number, LATEST, range.length(), Vec::new());
+            if let Ok(body) = (part.read_for_checksum)(range).await
+                && let (Some(part), body) =
+                    cached.cache_part_at(number, Some(range.start), range.length(), body)
+                && body.try_for_each(|_| ready(Ok(()))).await.is_ok()
             {
-                while body.try_next().await?.is_some() {}
                 part.set_etag(LATEST);
             }
         }
