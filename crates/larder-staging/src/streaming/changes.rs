@@ -30,7 +30,7 @@ use crate::{
 /// Maximum number of uploads that are begun between two saves.
 const UPLOADS_MAX: u8 = 3;
 /// How much older than the last write an upload may become, plus [`TIME_ERROR_PER_PART`]. A slower
-/// writer's file is uploaded when it is saved.
+/// writer's file is uploaded when it is saved, or when the disk runs short.
 const TIME_ERROR_MAX: Duration = Duration::from_secs(600);
 const TIME_ERROR_PER_PART: Duration = Duration::from_secs(1);
 
@@ -50,20 +50,25 @@ impl Draft {
         let is_due = table.has_next();
         let started = table.started();
         drop(table);
+        let has_room = || self.staging.check_fits(0).is_ok();
         match &streaming.upload {
             Some(upload)
-                if may_restart && is_too_old(upload.time, state.stat.modified, started) =>
+                if may_restart
+                    && is_too_old(upload.time, state.stat.modified, started)
+                    && has_room() =>
             {
-                streaming.disable()
+                streaming.restart(state.stat.length);
+                streaming.is_slow = true;
             }
             _ if !is_due => {}
             Some(_) => parts.queued.notify_one(),
+            None if streaming.is_slow && has_room() => {}
             None if streaming.uploads == UPLOADS_MAX => streaming.disable(),
             None => self.begin_streaming(state, parts),
         }
     }
 
-    fn begin_streaming(&self, state: &mut DraftState, parts: Arc<SharedParts>) {
+    pub(super) fn begin_streaming(&self, state: &mut DraftState, parts: Arc<SharedParts>) {
         // The file must never have shown this time. A program that has seen it with the final
         // length would miss the later writes.
         let time = state.stat.modified + Duration::from_nanos(1);
@@ -72,6 +77,7 @@ impl Draft {
                 let sender = PartSender::spawn(&self.staging, spec, parts);
                 state.streaming.upload = Some(StreamedUpload { sender, time });
                 state.streaming.uploads += 1;
+                state.streaming.is_slow = false;
             }
             None => state.streaming.disable(),
         }

@@ -70,6 +70,9 @@ impl Draft {
         if self.staging.may_release(state) && self.staging.release_unchanged(state) {
             return true;
         }
+        if let Some(parts) = state.streaming.parts.clone().filter(|_| state.streaming.is_slow) {
+            self.begin_streaming(state, parts);
+        }
         let Some(parts) = state.streaming.running_parts() else {
             // Once a save has ended, its bytes are unchanged ones.
             state.streaming.needs_room = state.progress.upload_length.is_some()

@@ -14,6 +14,8 @@ pub(crate) struct Streaming {
     pub(super) uploads: u8,
     /// Whether nothing is sent before the next save.
     pub(super) is_disabled: bool,
+    /// Whether the writer is so slow that parts are sent early only if the disk runs short.
+    pub(super) is_slow: bool,
     /// Whether the last write that found the disk full has to wait for a part to be sent.
     pub(super) needs_room: bool,
     /// Whether the metadata has changed during an upload that can't be restarted.
