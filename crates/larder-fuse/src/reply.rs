@@ -7,13 +7,17 @@ use fuser::{
 };
 use larder_core::PAGE_SIZE;
 use larder_vfs::{Entry, InodeKind, NAME_LENGTH_MAX, Opened, ReaddirPage, Stat};
-use rustix::fs::StatVfs;
 
 use crate::errno::ErrnoCode;
 
 /// The reported block size is one page. Buffered readers fetch a whole block after every seek, so a
 /// larger size would waste reads.
 const BLOCK_SIZE: u32 = PAGE_SIZE as u32;
+/// The size and the free space of a writable file system: 1 PiB. A store's capacity is unknown, but
+/// programs check for room before they write.
+const CAPACITY_BYTES: u64 = 1 << 50;
+/// Its number of inodes, which are all free.
+const CAPACITY_INODES: u64 = 1 << 30;
 
 pub(crate) fn file_attr(stat: &Stat) -> FileAttr {
     FileAttr {
@@ -105,7 +109,6 @@ pub(crate) fn reply_stat(reply: ReplyAttr) -> impl FnOnce(Result<Stat, ErrnoCode
     }
 }
 
-/// Replies to statfs(2). Without `space` it reports zeros, which `df` omits.
 pub(crate) fn reply_directory(
     mut reply: ReplyDirectory,
 ) -> impl FnOnce(Result<ReaddirPage, ErrnoCode>) {
@@ -135,16 +138,14 @@ pub(crate) fn reply_directory_plus(
     }
 }
 
-pub(crate) fn reply_statfs(reply: ReplyStatfs, space: Option<StatVfs>) {
+/// Replies to statfs(2). A read-only file system reports zeros, which `df` omits.
+pub(crate) fn reply_statfs(reply: ReplyStatfs, is_writable: bool) {
     let names = u32::try_from(NAME_LENGTH_MAX).expect("NAME_LENGTH_MAX fits in u32");
-    let Some(space) = space else {
-        return reply.statfs(0, 0, 0, 0, 0, BLOCK_SIZE, names, BLOCK_SIZE);
+    let (blocks, inodes) = match is_writable {
+        true => (CAPACITY_BYTES / u64::from(BLOCK_SIZE), CAPACITY_INODES),
+        false => (0, 0),
     };
-    let unit = u32::try_from(space.f_frsize).unwrap_or(BLOCK_SIZE);
-    let blocks = space.f_blocks;
-    let free = space.f_bfree;
-    let available = space.f_bavail;
-    reply.statfs(blocks, free, available, space.f_files, space.f_ffree, unit, names, unit);
+    reply.statfs(blocks, blocks, blocks, inodes, inodes, BLOCK_SIZE, names, BLOCK_SIZE);
 }
 
 /// Replies according to the xattr protocol: with the value's length if `size` is zero, with

@@ -229,7 +229,7 @@ impl Filesystem for FuseServer {
     }
 
     fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        reply_statfs(reply, self.vfs.space());
+        reply_statfs(reply, self.vfs.is_writable());
     }
 
     /// Reads an extended attribute. ACLs and security labels fail with `EOPNOTSUPP`, which tells

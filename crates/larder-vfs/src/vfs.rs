@@ -9,7 +9,6 @@ use std::{
 
 use larder_core::Result;
 use larder_staging::Drafts;
-use rustix::fs::StatVfs;
 
 use crate::{
     context::MountContext,
@@ -130,16 +129,9 @@ impl Vfs {
         numbers.chain([ROOT]).for_each(|number| _ = self.caches.kernel.expire_attributes(number));
     }
 
-    /// Returns the space on the staging disk, if the file system is writable. A store's capacity is
-    /// unknown, but programs check for free space before they write.
-    pub fn space(&self) -> Option<StatVfs> {
-        self.names
-            .drafts
-            .as_ref()
-            .filter(|_| self.names.defaults.is_writable())?
-            .staging
-            .space()
-            .ok()
+    /// Returns whether programs can write to any mount.
+    pub fn is_writable(&self) -> bool {
+        self.names.drafts.is_some() && self.names.defaults.is_writable()
     }
 
     /// Records that the kernel has the reply to a mutation, and will not resend it.

@@ -280,7 +280,14 @@ def test_what_a_store_has_no_place_for(lake):
     assert refusal(os.mkdir, lake.parent / "mount") == "EROFS"
     assert refusal(os.mkdir, lake / "a") == "EEXIST"
     assert refusal(open, lake / "none/file", "w") == "ENOENT"
-    assert os.statvfs(lake).f_bavail > 0
+
+
+def test_a_backup_finds_room_whatever_the_local_disk(lake):
+    (lake / "volume").write_bytes(bytes(MIB))
+    space = os.statvfs(lake)
+    assert space.f_bavail * space.f_frsize == space.f_blocks * space.f_frsize == 1 << 50
+    assert space.f_favail == space.f_files == 1 << 30
+    assert run("du", "-k", "volume", cwd=lake) == "1024\tvolume\n"
 
 
 def test_a_mount_that_is_only_read(make_larder, origin, tmp_path):
