@@ -36,6 +36,25 @@ def files_of(tree):
             for path in tree.rglob("*") if path.is_file()}
 
 
+@pytest.fixture(params=["write-through", "write-back"])
+def in_each_mode(request, make_larder, bucket, stored, tmp_path):
+    """Like `mounted`, once without and once with write-back."""
+    has_queue = request.param == "write-back"
+    config = 'fuse.write_back = ["lake"]' * has_queue
+    larder = make_larder({"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt", config=config)
+    larder.start()
+
+    def queues():
+        (probe := larder.fuse / "lake/probe").write_text("x")
+        is_queued = "probe" not in stored()
+        probe.unlink()
+        return is_queued
+
+    # Closes wait for their uploads until the store has passed a probe in the background.
+    until(lambda: queues() == has_queue)
+    return larder
+
+
 def test_the_store_has_what_is_closed(mounted, lake, stored):
     script = """set -e
         echo one > a; echo two >> a; printf '%s' three > 'b ü+%'; : > empty
@@ -305,8 +324,8 @@ def test_a_mount_that_is_only_read(make_larder, origin, tmp_path):
     assert (pond / "d/x").read_text() == "x"
 
 
-def test_git(lake, stored, tmp_path):
-    source = tmp_path / "source"
+def test_git(in_each_mode, stored, tmp_path):
+    lake, source = in_each_mode.fuse / "lake", tmp_path / "source"
     run(*GIT, "init", "-q", source)
     for at in range(30):
         (source / f"{at % 3}").mkdir(exist_ok=True)
@@ -322,6 +341,7 @@ def test_git(lake, stored, tmp_path):
     run(*GIT, "-C", clone, "gc", "-q")
     run(*GIT, "-C", clone, "fsck", "--strict")
     assert run(*GIT, "-C", clone, "status", "--porcelain") == ""
+    in_each_mode.cli("flush")
     copy = tmp_path / "copy"
     for key, body in stored("clone/").items():
         if key.endswith("/"):
@@ -345,7 +365,8 @@ for at in range(int(sys.argv[2])):
 
 
 @pytest.mark.parametrize("journal", ["delete", "wal"])
-def test_a_database_of_two_processes(lake, stored, tmp_path, journal):
+def test_a_database_of_two_processes(in_each_mode, stored, tmp_path, journal):
+    lake = in_each_mode.fuse / "lake"
     database = sqlite3.connect(lake / "t.db")
     database.execute(f"pragma journal_mode={journal}")
     database.execute("create table counter as select 0 n")
@@ -355,6 +376,7 @@ def test_a_database_of_two_processes(lake, stored, tmp_path, journal):
     assert database.execute("select n from counter").fetchone() == (50,)
     assert database.execute("pragma integrity_check").fetchone() == ("ok",)
     database.close()
+    in_each_mode.cli("flush")
     (tmp_path / "copy.db").write_bytes(stored()["t.db"])
     copy = sqlite3.connect(tmp_path / "copy.db")
     assert copy.execute("select n from counter").fetchone() == (50,)
@@ -402,11 +424,8 @@ def test_compilers_and_installers(lake, tmp_path):
 
 
 @FULL
-@pytest.mark.parametrize("setting", ["", 'fuse.write_back = ["lake"]'], ids=["default", "write-back"])
-def test_a_file_system_exerciser(mounted, lake, setting, tmp_path):
-    mounted.stop()
-    mounted.config = setting
-    mounted.start()
+def test_a_file_system_exerciser(in_each_mode, tmp_path):
+    lake = in_each_mode.fuse / "lake"
     operations = ["close_open", "invalidate", "mapread", "mapwrite", "read", "write", "truncate",
                   "fsync", "fdatasync", "posix_fallocate", "punch_hole", "sendfile",
                   "posix_fadvise", "copy_file_range"]
