@@ -132,6 +132,7 @@ impl Writer {
             EntryOperation::CreateLink(_)
             | EntryOperation::SetTime(_)
             | EntryOperation::SetOwnership(_)
+            | EntryOperation::SetXattrs(_)
             | EntryOperation::SetDirectory(_) => (Action::Write, None),
             EntryOperation::RemoveLink => (Action::Remove, None),
             EntryOperation::HardLink(from) => may_read(from).map(|()| (Action::Copy, None))?,

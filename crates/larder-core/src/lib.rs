@@ -51,6 +51,7 @@ pub mod token_bucket;
 pub mod tree;
 mod validator;
 pub mod version;
+pub mod xattr;
 
 pub use attribute::Attribute;
 pub use background::TaskKind;
@@ -88,3 +89,4 @@ pub use store_kind::StoreKind;
 pub use token_bucket::{RateLimit, TokenBucket};
 pub use validator::{RemovalCondition, Validator};
 pub use version::Version;
+pub use xattr::Xattrs;

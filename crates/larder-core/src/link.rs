@@ -3,7 +3,7 @@
 
 use std::{ffi::OsString, time::SystemTime};
 
-use crate::{Attributes, FileStatus, Key, Ownership};
+use crate::{Attributes, FileStatus, Key, Ownership, Xattrs};
 
 /// Maximum length of a symbolic link's target in bytes, as in Linux.
 pub const TARGET_MAX: u64 = 4_095;
@@ -25,6 +25,8 @@ pub enum EntryOperation {
     SetTime(SystemTime),
     /// Sets the owners and mode of a directory, or the owners of a link, which is returned.
     SetOwnership(Ownership),
+    /// Records the extended attributes that the FUSE mount shows for a directory.
+    SetXattrs(Xattrs),
     /// Removes a symbolic link.
     RemoveLink,
     /// Creates the entry as a directory if it is missing, and sets its owner, mode, ACLs and

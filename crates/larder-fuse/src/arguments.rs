@@ -3,8 +3,8 @@
 
 use std::{ffi::OsStr, time::SystemTime};
 
-use fuser::{FileHandle, FileType, INodeNo, Mode, Request, SetAttr, TimeOrNow};
-use larder_vfs::{AttributeChanges, EntryName, InodeKind};
+use fuser::{FileHandle, FileType, INodeNo, Mode, Request, SetAttr, TimeOrNow, XattrFlags};
+use larder_vfs::{AttributeChanges, EntryName, InodeKind, XattrChange};
 
 /// The user and group of a request on an id-mapped mount, where the kernel names neither.
 const UNKNOWN_ID: u32 = u32::MAX;
@@ -53,6 +53,15 @@ pub(crate) fn attribute_changes(
         modified,
         // rsync sends "now" with every modification time, and that is not worth storing.
         accessed: changes.atime.map(|it| time_or(it, modified.unwrap_or(now))),
+    }
+}
+
+pub(crate) fn xattr_change(name: &OsStr, value: Option<&[u8]>, flags: XattrFlags) -> XattrChange {
+    XattrChange {
+        name: name.as_encoded_bytes().to_vec(),
+        value: value.map(Vec::from),
+        must_be_new: flags.contains(XattrFlags::XATTR_CREATE),
+        must_exist: flags.contains(XattrFlags::XATTR_REPLACE),
     }
 }
 

@@ -42,6 +42,7 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         Refusal::Stranded => (Errno::ESTALE, "ESTALE"),
         Refusal::TooLarge => (Errno::EFBIG, "EFBIG"),
         Refusal::NoSpace => (Errno::ENOSPC, "ENOSPC"),
+        Refusal::NoAttribute => (Errno::NO_XATTR, "ENODATA"),
         Refusal::NoDescriptors => (Errno::ENFILE, "ENFILE"),
         Refusal::NoLocks => (Errno::ENOLCK, "ENOLCK"),
         Refusal::Interrupted => (Errno::EINTR, "EINTR"),

@@ -13,7 +13,7 @@
 //! inline or on the runtime. Reads and writes go through `data`. `arguments`, `reply` and `errno`
 //! translate, and `buffer` pools the memory of replies. `channel` carries notifications and backing
 //! files to the kernel, and `name_helper` stands in for a notification that older kernels lack.
-//! `locks` translates file locks, and `state` is what all handlers share.
+//! `locks` translates file locks, and `xattr` extended attributes. `state` is what handlers share.
 //!
 //! `mount_updater` switches from `ro` to `rw`, and `mount_watch` tells whether programs still reach
 //! the mount. `counters` and `timing` feed the metrics. `prefault` keeps a kill from failing the
@@ -50,6 +50,7 @@ mod session;
 mod settings;
 mod state;
 mod timing;
+mod xattr;
 
 pub use adoption::{MountDescriptors, resend_unavailable_reason};
 pub use bare::{

@@ -51,7 +51,7 @@ pub(crate) fn configure(
     if config.add_capabilities(required).is_err() {
         return Err(io::Error::other("id mappings require Linux 6.12 or later"));
     }
-    // No extended attribute can be set.
+    // Its one flag concerns ACLs, which can't be set.
     config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
     // `max_write` also limits the number of pages per read.
     let length = u32::try_from(READ_MAX).expect("READ_MAX fits in u32");

@@ -150,10 +150,11 @@ pub(crate) fn reply_statfs(reply: ReplyStatfs, is_writable: bool) {
 
 /// Replies according to the xattr protocol: with the value's length if `size` is zero, with
 /// `ERANGE` if the value does not fit, and otherwise with the value.
-pub(crate) fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
-    match u32::try_from(value.len()) {
-        Ok(length) if size == 0 => reply.size(length),
-        Ok(length) if length <= size => reply.data(value),
-        _ => reply.error(Errno::ERANGE),
+pub(crate) fn reply_xattr(reply: ReplyXattr, size: u32) -> impl FnOnce(Result<Vec<u8>, ErrnoCode>) {
+    move |result| match result.map(|value| (u32::try_from(value.len()), value)) {
+        Ok((Ok(length), _)) if size == 0 => reply.size(length),
+        Ok((Ok(length), value)) if length <= size => reply.data(&value),
+        Ok(_) => reply.error(Errno::ERANGE),
+        Err(code) => reply.error(code.errno),
     }
 }

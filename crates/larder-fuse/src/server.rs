@@ -12,11 +12,11 @@ use fuser::{
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, WriteFlags,
     XattrFlags,
 };
-use larder_vfs::{InodeKind, ReadArgs, WriteArgs, XATTR_PREFIX};
+use larder_vfs::{InodeKind, ReadArgs, WriteArgs};
 use rustix::fs::{Access, FallocateFlags, OFlags};
 
 use crate::{
-    arguments::{attribute_changes, entry, inode_kind, permissions, request},
+    arguments::{attribute_changes, entry, inode_kind, permissions, request, xattr_change},
     data::is_buffered,
     executor::{FuseOperation, METADATA_TIMEOUT},
     locks::{LockArgs, LockRange},
@@ -232,27 +232,15 @@ impl Filesystem for FuseServer {
         reply_statfs(reply, self.vfs.is_writable());
     }
 
-    /// Reads an extended attribute. ACLs and security labels fail with `EOPNOTSUPP`, which tells
-    /// `ls -l` not to query them for any other file on this file system.
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        if !name.as_encoded_bytes().starts_with(b"user.") {
-            return reply.error(Errno::EOPNOTSUPP);
-        }
-        let name = name.to_str().filter(|name| name.starts_with(XATTR_PREFIX)).map(str::to_owned);
-        let Some(name) = name else { return reply.error(Errno::NO_XATTR) };
-        let (vfs, request) = self.begin(req);
-        let work = async move { vfs.xattr(request, ino.0, &name).await };
-        let call = FuseOperation("getxattr").by(request);
-        self.executor.run(call, METADATA_TIMEOUT, work, move |result| match result {
-            Ok(Some(value)) => reply_xattr(reply, size, value.as_bytes()),
-            Ok(None) => reply.error(Errno::NO_XATTR),
-            Err(code) => reply.error(code.errno),
-        });
+        self.get_xattr(req, ino, name, size, reply);
     }
 
-    // List nothing, because `cp -a` would copy every listed attribute along with the file.
-    fn listxattr(&self, _req: &Request, _ino: INodeNo, size: u32, reply: ReplyXattr) {
-        reply_xattr(reply, size, &[]);
+    fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.xattr_names(request, ino.0).await };
+        let call = FuseOperation("listxattr").by(request);
+        self.executor.run(call, METADATA_TIMEOUT, work, reply_xattr(reply, size));
     }
 
     /// Called only if policies decide about access; otherwise the kernel checks permissions itself.
@@ -473,19 +461,19 @@ impl Filesystem for FuseServer {
 
     fn setxattr(
         &self,
-        _req: &Request,
-        _ino: INodeNo,
-        _name: &OsStr,
-        _value: &[u8],
-        _flags: XattrFlags,
+        req: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: XattrFlags,
         _position: u32,
         _kills_set_gid: bool,
         reply: ReplyEmpty,
     ) {
-        reply.error(Errno::EOPNOTSUPP);
+        self.change_xattr(req, ino, xattr_change(name, Some(value), flags), reply);
     }
 
-    fn removexattr(&self, _req: &Request, _ino: INodeNo, _name: &OsStr, reply: ReplyEmpty) {
-        reply.error(Errno::EOPNOTSUPP);
+    fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.change_xattr(req, ino, xattr_change(name, None, XattrFlags::XATTR_REPLACE), reply);
     }
 }

@@ -10,7 +10,9 @@ pub(crate) fn request_info(operation: FuseOperation, request: Request) -> Reques
     let class = match operation.0 {
         "read" => RequestClass::Read,
         "readdir" | "readdirplus" => RequestClass::List,
-        "lookup" | "open" | "getattr" | "getxattr" | "readlink" => RequestClass::Lookup,
+        "lookup" | "open" | "getattr" | "getxattr" | "listxattr" | "readlink" => {
+            RequestClass::Lookup
+        }
         _ => RequestClass::Write,
     };
     let requester = (request.thread != 0).then_some(Requester::Process(request.thread));

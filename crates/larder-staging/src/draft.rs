@@ -13,7 +13,9 @@
 use std::{ops::Range, sync::Arc};
 
 use larder_client::{Grant, LinkRequest};
-use larder_core::{Attributes, Error, FileStatus, Path, Result, StoreKind, Version, identity};
+use larder_core::{
+    Attributes, Error, FileStatus, Path, Result, StoreKind, Version, Xattrs, identity,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -105,12 +107,13 @@ impl ChangeCounter {
     }
 }
 
-/// The owners and the mode that a draft has last taken from a version later than its base.
+/// The metadata that a draft has last taken from a version later than its base.
 #[derive(Debug)]
 pub(crate) struct MergedAccess {
     pub(crate) base: Version,
     /// The owner, the group, the upper mode bits and the permissions.
     pub(crate) fields: [Option<u32>; 4],
+    pub(crate) xattrs: Xattrs,
 }
 
 #[derive(Debug)]

@@ -6,7 +6,9 @@
 
 use std::{io, ops::Range, sync::Arc, time::SystemTime};
 
-use larder_core::{Error, Owners, Ownership, Result, StoreKind, attribute::field};
+use larder_core::{
+    Attributes, Error, Owners, Ownership, Result, StoreKind, Xattrs, attribute::field,
+};
 use rustix::{fs::FallocateFlags, io::Errno};
 
 use crate::{
@@ -203,6 +205,20 @@ impl Draft {
             state.restart_streaming();
             self.count_metadata_change(&mut state);
         }
+    }
+
+    /// Returns the extended attributes.
+    pub fn xattrs(&self) -> Xattrs {
+        Xattrs::of(&self.lock().attributes)
+    }
+
+    /// Changes the extended attributes in the draft's metadata, unless `change` fails.
+    pub fn change_xattrs(&self, change: impl FnOnce(&mut Attributes) -> Result<()>) -> Result<()> {
+        let mut state = self.lock();
+        change(&mut state.attributes)?;
+        state.restart_streaming();
+        self.count_metadata_change(&mut state);
+        Ok(())
     }
 
     fn count_metadata_change(&self, state: &mut DraftState) {

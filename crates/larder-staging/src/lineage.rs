@@ -12,7 +12,7 @@
 use std::{ops::Range, time::SystemTime};
 
 use larder_client::directory;
-use larder_core::{Attributes, FileStatus, Path, identity};
+use larder_core::{Attributes, FileStatus, Path, identity, xattr};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::change_set::ChangeSet;
@@ -148,9 +148,10 @@ impl Lineage {
     /// Follows [`Lineage::apply_to`] for a copy of a file onto itself. That may change the
     /// version, so a file without edits needs a record too, if there is room for one.
     pub fn apply_to_update(self, uri: &str, attributes: &mut Attributes) {
-        if attributes.user.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
-            < ROOMY_BYTES
-        {
+        // Extended attributes always leave that room.
+        let others =
+            attributes.user.iter().filter(|(it, _)| !it.eq_ignore_ascii_case(xattr::FIELD));
+        if others.map(|(name, value)| name.len() + value.len()).sum::<usize>() < ROOMY_BYTES {
             self.record(uri, attributes);
         }
     }

@@ -14,7 +14,8 @@ use std::{ops::Range, sync::Arc};
 
 use larder_client::Caller;
 use larder_core::{
-    Error, FileStatus, Owners, Ownership, PosixMetadata, Result, StoreKind, identity, unblock,
+    Error, FileStatus, Owners, Ownership, PosixMetadata, Result, StoreKind, Xattrs, identity,
+    unblock,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -210,12 +211,16 @@ impl DraftState {
         self.edits.start_over(changes);
     }
 
-    /// An edit keeps the owners and the mode that it has changed. A new file keeps none.
+    /// An edit keeps the owners and the mode that it has changed. A new file keeps none. Both keep
+    /// the extended attributes that they have set.
     fn take_attributes_of(&mut self, found: &FileStatus) {
         if let Some(base) = self.target.stored().cloned() {
             return self.merge_access(&base, found);
         }
+        let mut xattrs = Xattrs::of(&self.attributes);
         self.attributes = attributes_to_keep(found);
+        xattrs.merge(&Xattrs::default(), &Xattrs::of(&self.attributes));
+        xattrs.apply_to(&mut self.attributes);
         let permissions = PosixMetadata::from_attributes(&self.attributes).permissions;
         self.stat.permissions = permissions.unwrap_or(self.stat.permissions);
     }

@@ -2,9 +2,10 @@
 //! Keeps Larder's own metadata from pushing an object over its store's limit.
 //!
 //! The metadata of other tools is never dropped, nor is a mode or a time that a program has set. If
-//! those don't fit, the store refuses the upload.
+//! those don't fit, the store refuses the upload. Extended attributes are refused when they are
+//! set instead, and leave room for all that a later change of the file may add.
 
-use larder_core::{Attributes, Owners, Ownership, PosixMetadata, identity};
+use larder_core::{Attributes, Owners, Ownership, PosixMetadata, identity, xattr};
 
 use crate::lineage;
 
@@ -14,6 +15,20 @@ const LIMITS: [usize; 2] = [2 << 10, 8 << 10];
 const PREFIX: &str = "x-amz-meta-";
 /// The permissions of an object without a mode, apart from the execute bits that its mount adds.
 const DEFAULT_PERMISSIONS: u16 = 0o644;
+/// The fields that a change on the mount may add or lengthen.
+const OWN_FIELDS: [&str; 9] = [
+    "mode",
+    "mtime",
+    "atime",
+    "uid",
+    "gid",
+    "larderposix",
+    "larderlink",
+    identity::FIELD,
+    lineage::FIELD,
+];
+/// More than [`OWN_FIELDS`] take together.
+const OWN_BYTES: usize = 512;
 
 /// Where the modification time of an upload comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +62,20 @@ pub(crate) fn make_room(
             attributes.remove_user_value(name);
         }
     }
+}
+
+/// Returns whether an object's metadata may change from `before` to `after`, which differ in their
+/// extended attributes. The limit is the lowest that `before` is within, so a copy fits anywhere.
+pub fn has_room_for_xattrs(before: &Attributes, after: &Attributes) -> bool {
+    let length = |it: &Attributes| it.user_value(xattr::FIELD).map_or(0, str::len);
+    let [others_before, others_after] = [before, after].map(|it| {
+        let mut others = it.clone();
+        OWN_FIELDS.iter().for_each(|name| others.remove_user_value(name));
+        others
+    });
+    let needed = size(&others_after) + others_after.user.len() * PREFIX.len() + OWN_BYTES;
+    let limit = LIMITS.into_iter().find(|limit| size(&others_before) <= *limit);
+    length(after) <= length(before) || limit.is_some_and(|limit| needed <= limit)
 }
 
 fn size(attributes: &Attributes) -> usize {

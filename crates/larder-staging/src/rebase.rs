@@ -6,7 +6,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result};
+use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result, Xattrs};
 
 use crate::{
     change_set::ChangeSet,
@@ -167,7 +167,8 @@ impl DraftState {
         (self.bytes.are_saved() || is_new) && !self.target.is_in_doubt()
     }
 
-    /// Takes each owner and the mode from `found`, unless the draft has changed it since `base`.
+    /// Takes each owner, the mode and each extended attribute from `found`, unless the draft has
+    /// changed it since `base`.
     pub(crate) fn merge_access(&mut self, base: &FileStatus, found: &FileStatus) {
         let version = (base.version != found.version).then_some(&base.version);
         let (Some(old), Some(new)) = (&base.attributes, &found.attributes) else { return };
@@ -179,8 +180,12 @@ impl DraftState {
             [uid, gid, mode.map(|it| it & !0o777), Some(permissions.into())]
         });
         let earlier = self.merged_access.take().filter(|it| Some(&it.base) == version);
-        let base = earlier.map_or(base, |it| it.fields);
-        self.merged_access = version.map(|it| MergedAccess { base: it.clone(), fields: found });
+        let (base, base_xattrs) =
+            earlier.map_or_else(|| (base, Xattrs::of(old)), |it| (it.fields, it.xattrs));
+        let xattrs = Xattrs::of(new);
+        self.merge_xattrs(&base_xattrs, &xattrs);
+        self.merged_access =
+            version.map(|it| MergedAccess { base: it.clone(), fields: found, xattrs });
         let merged =
             std::array::from_fn(|at| if own[at] == base[at] { found[at] } else { own[at] });
         if let [uid, gid, mode, Some(permissions)] = merged
@@ -189,6 +194,17 @@ impl DraftState {
             let mode = mode.map(|it| it | permissions);
             Ownership { uid, gid, mode, ..Ownership::default() }.apply_to(&mut self.attributes);
             self.stat.permissions = permissions as u16;
+            self.restart_streaming();
+        }
+    }
+
+    /// Takes over the changes from `base` to `found`, for the names that the draft has not changed.
+    fn merge_xattrs(&mut self, base: &Xattrs, found: &Xattrs) {
+        let own = Xattrs::of(&self.attributes);
+        let mut merged = own.clone();
+        merged.merge(base, found);
+        if merged != own {
+            merged.apply_to(&mut self.attributes);
             self.restart_streaming();
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_client::{Caller, Grant, write::Precondition};
 use larder_core::{
-    Attributes, Fence, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
+    Attributes, Fence, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, Xattrs,
     attribute::field,
     request::{self, Wait, waiting},
 };
@@ -163,7 +163,7 @@ impl Draft {
         let mut state = self.lock();
         state.attributes.content_type.clone_from(&attributes.content_type);
         let posix = |it: &Attributes| {
-            (PosixMetadata::from_attributes(it), Ownership::of(it, Owners::Larder))
+            (PosixMetadata::from_attributes(it), Ownership::of(it, Owners::Larder), Xattrs::of(it))
         };
         if posix(&state.upload_attributes()) == posix(attributes) {
             state.metadata.saved = state.metadata.made;

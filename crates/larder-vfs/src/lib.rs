@@ -28,7 +28,7 @@
 //!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
 //!   caches directories for a second, and files under a lease that a change revokes.
 //! - Stores have no directory timestamps; `directories/` derives and saves them.
-//! - The `user.larder.*` extended attributes expose a file's cache state.
+//! - Extended attributes are stored like a mode. Those named `user.larder.*` show the cache state.
 //!
 //! # Modules
 //! The methods of [`Vfs`] are the calls: `lookup`, `open`, `read`, `readdir`, `xattr`, `changes/`
@@ -88,6 +88,7 @@ mod unsaved_server;
 mod versions;
 mod vfs;
 mod xattr;
+mod xattr_change;
 
 pub use changes::{AttributeChanges, WriteArgs};
 pub use handles::waiting_reads_max;
@@ -105,4 +106,4 @@ pub use readdir::ReaddirPage;
 pub use refusal::Refusal;
 pub use request::{Request, ignores_modes, with_cancellation};
 pub use vfs::Vfs;
-pub use xattr::XATTR_PREFIX;
+pub use xattr_change::XattrChange;

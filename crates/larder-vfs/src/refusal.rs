@@ -28,8 +28,10 @@ pub enum Refusal {
     Stranded,
     /// The file would become too large.
     TooLarge,
-    /// The staging disk is full.
+    /// The staging disk is full, or the metadata of an object is.
     NoSpace,
+    /// The file has no extended attribute of that name.
+    NoAttribute,
     /// Larder itself has too many open files (`ENFILE`).
     NoDescriptors,
     /// A lock can neither be granted nor refused.
@@ -78,6 +80,10 @@ pub(crate) fn stranded(path: &Path) -> Error {
 
 pub(crate) fn too_long() -> Error {
     Refusal::NameTooLong.error("the name exceeds the store's length limit")
+}
+
+pub(crate) fn no_attribute() -> Error {
+    Refusal::NoAttribute.error("no such attribute")
 }
 
 pub(crate) fn read_only() -> Error {

@@ -316,7 +316,8 @@ FUSE = {
     "lookup": ["os.lstat(f)"], "getattr": ["os.stat(d)"], "access": ["assert os.access(f, os.R_OK)"],
     "open": ["open(f).read()", "open(f, 'r+').close()"], "readlink": ["os.readlink(d + '/link')"],
     "opendir": ["os.listdir(d)"], "readdir": ["os.listdir(d + '/..')"], "readdirplus": ["list(os.scandir(d))"],
-    "getxattr": ["os.getxattr(f, 'user.larder.version')"], "listxattr": ["os.listxattr(f)"],
+    "setxattr": ["os.setxattr(f, 'user.a', b'')"], "listxattr": ["os.listxattr(f)"],
+    "getxattr": ["os.getxattr(f, 'user.larder.version')", "os.getxattr(f, 'user.a')"], "removexattr": ["os.removexattr(f, 'user.a')"],
     "setattr": ["os.chmod(f, 0o600)", "os.truncate(f, 0)", "os.utime(f)"],
     "create": ["open(f + '.new', 'x').close()"], "mknod": ["os.mknod(f + '.node')"],
     "mkdir": ["os.mkdir(f + '.d')"], "rmdir": ["os.rmdir(f + '.d')"],
@@ -326,7 +327,7 @@ FUSE = {
     "unlink": ["os.unlink(f)"],
 }
 NEED_A_HANDLE = {"read", "write", "flush", "fsync", "release", "fallocate", "releasedir", "fsyncdir", "getlk", "setlk", "flock"}
-KNOW_NO_FILE = {"init", "forget", "batch_forget", "statfs", "ioctl", "setxattr", "removexattr"}
+KNOW_NO_FILE = {"init", "forget", "batch_forget", "statfs", "ioctl"}
 RUNNER = """
 import json, os, sys
 def run(statement, mount, name):
@@ -375,7 +376,7 @@ def test_the_requests_succeed_with_rights(site):
     assert all(it in shown for it in ["blue-name", "blue-snapshot", "blue-key"])
     if os.geteuid() == 0:
         answers = fuse_answers(site, "blue-key", "disk", "report")
-        for operation in ["lookup", "access", "open", "readlink", "opendir", "getxattr", "setattr", "create", "unlink"]:
+        for operation in ["lookup", "access", "open", "readlink", "opendir", "setxattr", "getxattr", "removexattr", "setattr", "create", "unlink"]:
             assert [answers[it] for it in FUSE[operation]] == ["ok"] * len(FUSE[operation]), operation
     harmless = [it for it in S3_MODEL.operation_names if not re.match("(Put|Delete|Create)(Bucket|Public)", it)]
     for name in ["GetObject", "PutObject", "CopyObject", "GetObjectTagging", "ListObjectsV2", "ListParts"]:

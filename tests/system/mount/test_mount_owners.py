@@ -24,6 +24,9 @@ SCRIPT = [
     (0, "mknod tmp/null c 1 3; chown -h 3:4 tmp/link tmp/pipe"),
     (0, "mkdir copy; tar c own team tmp | tar x -C copy; mv copy moved"),
     (0, "touch -a -d @1000.5 given moved; cp -p given tmp/copy"), (0, "stat -c %x tmp/copy moved"),
+    (0, "echo x > note; chmod 640 note; chown 1000:1001 note"), (1000, "setfattr -n user.a -v 1 note; setfattr -n user.a -v 2 own"),
+    (1001, "setfattr -x user.a note"), (1001, "getfattr -d note"), (1002, "getfattr -n user.a note"), (1002, "getfattr note own"),
+    (1001, "setfattr -n user.a tmp"), (0, "setfattr -h -n user.a tmp/link"),
     (0, "find . -printf '%p %y %m %U:%G\\n' | sort; find . -type p | sort; stat -c %t,%T moved/tmp/null"),
 ]
 

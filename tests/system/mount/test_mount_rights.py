@@ -12,6 +12,7 @@ import pytest
 from support.harness import ROOT, Proxy, until
 from support.job_places import plant, tree
 from support.named_keys import allow, client, code, give
+from support.proxied_lake import error_of
 
 HOME = [allow("s3:*", "lake/red/*"), allow("s3:ListBucket", "lake")]
 
@@ -110,6 +111,18 @@ def test_a_key_that_may_only_put_writes_new_files(start, tmp_path):
         with pytest.raises(PermissionError):
             refused()
     assert tree(disk) == {"red/inner/file": "new"}
+
+
+def test_extended_attributes_need_the_rights_to_their_file(start, tmp_path):
+    plant(disk := tmp_path / "disk", {"red/read": "x", "red/written": "x"})
+    statements = [allow("s3:GetObject", "lake/red/read"), allow("s3:*", "lake/red/written"), HOME[1]]
+    larder = start(f"file://{disk}", statements)
+    read, written = (larder.fuse / "lake/red" / it for it in ("read", "written"))
+    assert error_of(os.setxattr, read, "user.a", b"1") == "EACCES"
+    os.setxattr(written, "user.a", b"1")
+    assert os.listxattr(written) == ["user.a"]
+    give(larder, "red", HOME[1:], verb="set")
+    assert (os.listxattr(written), error_of(os.getxattr, written, "user.a")) == ([], "EACCES")
 
 
 def test_moving_a_link_needs_the_right_to_make_it(start, tmp_path):

@@ -6,10 +6,11 @@
 //! has its parents prepared before it is written, once for each directory.
 //!
 //! Between local directories, that carries owner, mode, ACLs and extended attributes. On any other
-//! route it concerns only private directories ([`super::private_directories`]).
+//! route it concerns only private directories ([`super::private_directories`]). A marker carries
+//! the mount's extended attributes, so those are lost between a local directory and another store.
 
 use larder_core::{
-    Attribute, Attributes, Key, Path, Result,
+    Attribute, Attributes, Key, Path, Result, Xattrs,
     attribute::{Lookups, StoreDefaults, StoreFamily, field},
     link::EntryOperation,
     optional,
@@ -115,9 +116,26 @@ impl Copier {
         {
             return Ok(Vec::new());
         }
-        let private = from.stat_directory(key).await?;
-        let private = private.filter(|it| DirectoryAccess::of(it).is_private());
+        let source = from.stat_directory(key).await?;
         let native = self.native_attributes(file, pair).await?;
+        let recorded = source.as_ref().and_then(|it| it.status.attributes.as_deref());
+        let loses_xattrs = recorded.is_some_and(|it| !Xattrs::of(it).is_empty())
+            && *role != Role::Ancestor
+            && (self.carrier.route.from == StoreFamily::Directory) != to.is_directory();
+        let private = source.filter(|it| DirectoryAccess::of(it).is_private());
+        let mut lost = self.copy_access(pair, private, native).await?;
+        lost.extend(loses_xattrs.then_some(Attribute::ExtendedAttributes));
+        Ok(lost)
+    }
+
+    /// Gives the copy the access of a `private` source, and the `native` attributes of a local one.
+    async fn copy_access(
+        &self,
+        pair: &DirectoryPair<'_>,
+        private: Option<Entry>,
+        native: Option<Attributes>,
+    ) -> Result<Vec<Attribute>> {
+        let DirectoryPair { to, role, .. } = pair;
         if private.is_none() && native.is_none() {
             return Ok(Vec::new());
         }

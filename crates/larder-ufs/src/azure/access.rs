@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use http::{HeaderMap, Method};
 use larder_core::attribute::field::AZURE_ACL;
-use larder_core::{Attributes, Error, FileStatus, Owners, Ownership, Result, optional};
+use larder_core::{Attributes, Error, FileStatus, Owners, Ownership, Result, Xattrs, optional};
 
 use super::store::Azure;
 use crate::{
@@ -56,17 +56,20 @@ impl Azure {
         Ok(status)
     }
 
-    /// Gives a directory that came with a copy the mode and owners that were set on its source.
+    /// Gives a directory that came with a copy the metadata that was set on its source.
     /// A directory that has files is listed without a marker, so nothing else would copy them.
     async fn keep_ownership(&self, directory: &str, source: &HeaderMap) -> Result<()> {
         let attributes = rest::attributes(source, "x-ms-meta-");
-        if Ownership::of(&attributes, Owners::Larder).is_empty() {
+        let is_plain = |it: &Attributes| {
+            Ownership::of(it, Owners::Larder).is_empty() && Xattrs::of(it).is_empty()
+        };
+        if is_plain(&attributes) {
             return Ok(());
         }
         let marker = format!("{directory}/");
         let existing = self.stat(&marker).await?;
         // The copy of another file in the directory may have been first.
-        if existing.attributes.iter().all(|it| Ownership::of(it, Owners::Larder).is_empty()) {
+        if existing.attributes.as_deref().is_none_or(is_plain) {
             self.update_directory(&marker, existing, &attributes, WritePrecondition::None).await?;
         }
         Ok(())

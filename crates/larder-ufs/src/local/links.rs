@@ -48,6 +48,10 @@ pub(super) fn call(
             .resolve(key.as_str(), DIRECTORY)
             .and_then(|it| ownership::set(&it, *change).and_then(|()| sync_directory(it)))
             .map(|()| Vec::new()),
+        EntryOperation::SetXattrs(xattrs) => root_dir
+            .resolve(key.as_str(), DIRECTORY)
+            .and_then(|it| ownership::set_xattrs(&it, xattrs).and_then(|()| sync_directory(it)))
+            .map(|()| Vec::new()),
         EntryOperation::SetTime(_)
         | EntryOperation::SetOwnership(_)
         | EntryOperation::RemoveLink => {

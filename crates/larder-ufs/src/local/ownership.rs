@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The owners and modes that programs on the FUSE mount give to directories.
+//! The owners, modes and extended attributes that programs on the FUSE mount give to directories.
 //!
 //! These owners and modes are only recorded, like the owners of a file. Recording needs no
 //! privilege, and changes nobody's access outside the mount. Without extended attributes, the
@@ -7,7 +7,7 @@
 
 use std::os::fd::OwnedFd;
 
-use larder_core::{Attributes, FileStatus, Owners, Ownership, link::RECORDS_OWNERS};
+use larder_core::{Attributes, FileStatus, Owners, Ownership, Xattrs, link::RECORDS_OWNERS};
 use rustix::{
     fs::{Mode, OFlags, Stat, fchmod, fgetxattr, fremovexattr, fstat, openat},
     io::{Errno, Result},
@@ -56,11 +56,22 @@ pub(super) fn set(directory: &OwnedFd, change: Ownership) -> Result<()> {
     if attributes.user_value(RECORDS_OWNERS).is_none() {
         return change.mode.map_or(Ok(()), |it| fchmod(directory, Mode::from_raw_mode(it | 0o500)));
     }
+    change.apply_to(&mut attributes);
+    record(directory, *attributes)
+}
+
+/// Replaces the recorded extended attributes.
+pub(super) fn set_xattrs(directory: &OwnedFd, xattrs: &Xattrs) -> Result<()> {
+    let mut attributes = status(directory)?.attributes.unwrap_or_default();
+    xattrs.apply_to(&mut attributes);
+    record(directory, *attributes)
+}
+
+fn record(directory: &OwnedFd, mut attributes: Attributes) -> Result<()> {
     // Most directories are explicit already.
     let _ = fremovexattr(directory, IMPLICIT_XATTR);
     attributes.user.retain(|(name, _)| name != RECORDS_OWNERS);
-    change.apply_to(&mut attributes);
-    xattr::write(directory, &attributes)
+    xattr::update(directory, &attributes)
 }
 
 /// Returns the owners of a link in `directory`. A link has no extended attributes, so these are its

@@ -7,13 +7,13 @@
 //!
 //! Another program may rewrite the file in place and leave outdated attributes behind. To detect
 //! this, the JSON records the file's mtime and length. If those no longer match the file, only the
-//! content type and the owners are trusted.
+//! content type, the owners and the FUSE mount's extended attributes are trusted.
 
 use std::{collections::BTreeMap, os::fd::AsFd};
 
-use larder_core::{Attributes, FileStatus, Owners, Ownership, PosixMetadata};
+use larder_core::{Attributes, FileStatus, Owners, Ownership, PosixMetadata, Xattrs};
 use rustix::{
-    fs::{FileType, Mode, XattrFlags, fchmod, fgetxattr, fremovexattr, fsetxattr, fstat},
+    fs::{FileType, Mode, Stat, XattrFlags, fchmod, fgetxattr, fremovexattr, fsetxattr, fstat},
     io::{Errno, Result},
 };
 use serde::{Deserialize, Serialize};
@@ -63,8 +63,10 @@ pub(super) fn read(file: impl AsFd, fingerprint: &Fingerprint) -> Attributes {
     attributes.user = stored.user;
     if stored.of != fingerprint.content_stamp() {
         let owners = Ownership::of(&attributes, Owners::Larder);
+        let xattrs = Xattrs::of(&attributes);
         attributes = Attributes { content_type: attributes.content_type, ..Attributes::default() };
         owners.apply_to(&mut attributes);
+        xattrs.apply_to(&mut attributes);
     }
     // A right that the real directory has lost since is lost on the mount too.
     let revoked = stored.permissions.map_or(0, |it| u32::from(it & !fingerprint.permissions));
@@ -77,6 +79,39 @@ pub(super) fn read(file: impl AsFd, fingerprint: &Fingerprint) -> Attributes {
 
 /// Stores `attributes` on a new file, whose content and mtime must already be final.
 pub(super) fn write(file: impl AsFd, attributes: &Attributes) -> Result<()> {
+    let stat = fstat(&file)?;
+    let Some(value) = encode(&stat, attributes)? else { return Ok(()) };
+    unless_unsupported(fsetxattr(file, NAME, &value, XattrFlags::empty()), &stat)
+}
+
+/// Replaces the attributes of an existing file.
+pub(super) fn replace(file: impl AsFd, attributes: &Attributes) -> Result<()> {
+    // That needs write permission, which the file's owner can take for a moment.
+    let mode = Mode::from_raw_mode(fstat(&file)?.st_mode);
+    let is_widened = !mode.contains(Mode::WUSR) && fchmod(&file, mode | Mode::WUSR).is_ok();
+    update(&file, attributes).and(if is_widened { fchmod(&file, mode) } else { Ok(()) })
+}
+
+/// Like [`replace`], with the permissions as they are. After an error, the old attributes remain.
+pub(super) fn update(file: impl AsFd, attributes: &Attributes) -> Result<()> {
+    let stat = fstat(&file)?;
+    let value = encode(&stat, attributes)?;
+    let updated = match &value {
+        Some(value) => fsetxattr(&file, NAME, value, XattrFlags::empty()),
+        None => fremovexattr(&file, NAME),
+    };
+    let recorded = || Xattrs::of(&read(&file, &Fingerprint::from_stat(&stat)));
+    match updated {
+        // A program waits for the result of such a change.
+        Err(Errno::PERM | Errno::ACCESS) if recorded() != Xattrs::of(attributes) => updated,
+        // Most files have no attribute to remove.
+        Err(_) if value.is_none() => Ok(()),
+        _ => unless_unsupported(updated, &stat),
+    }
+}
+
+/// Returns the value of the attribute for the file with `stat`, unless the file needs none.
+fn encode(stat: &Stat, attributes: &Attributes) -> Result<Option<Vec<u8>>> {
     let mut attributes = attributes.clone();
     let headers = attributes.headers_mut().into_iter();
     let headers: BTreeMap<_, _> =
@@ -86,32 +121,23 @@ pub(super) fn write(file: impl AsFd, attributes: &Attributes) -> Result<()> {
     let mut user = attributes.user;
     user.retain(|(name, _)| has_upper_bits || name != "mode");
     if headers.is_empty() && user.iter().all(|(name, _)| name == "mtime") {
-        return Ok(());
+        return Ok(None);
     }
-    let stat = fstat(&file)?;
-    let fingerprint = Fingerprint::from_stat(&stat);
+    let fingerprint = Fingerprint::from_stat(stat);
     let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
     let permissions = is_directory.then_some(fingerprint.permissions);
     let stored = StoredAttributes { of: fingerprint.content_stamp(), headers, user, permissions };
     let value = serde_json::to_vec(&stored).expect("plain values");
-    if value.len() > LENGTH_MAX {
-        return Err(Errno::TOOBIG);
-    }
-    match fsetxattr(file, NAME, &value, XattrFlags::empty()) {
+    if value.len() > LENGTH_MAX { Err(Errno::TOOBIG) } else { Ok(Some(value)) }
+}
+
+/// Ignores the errors which say that the file with `stat` can't have the attribute.
+fn unless_unsupported(written: Result<()>, stat: &Stat) -> Result<()> {
+    match written {
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM | Errno::ACCESS) => Ok(()),
         // Treat EIO as "unsupported" here, because an rclone mount returns it for calls that it
         // does not implement.
         Err(Errno::IO) if !has_full_stat(stat.st_dev) => Ok(()),
         written => written,
     }
-}
-
-/// Replaces the attributes of an existing file.
-pub(super) fn replace(file: impl AsFd, attributes: &Attributes) -> Result<()> {
-    // That needs write permission, which the file's owner can take for a moment.
-    let mode = Mode::from_raw_mode(fstat(&file)?.st_mode);
-    let is_widened = !mode.contains(Mode::WUSR) && fchmod(&file, mode | Mode::WUSR).is_ok();
-    // Ignore the error: most files do not have the attribute.
-    let _ = fremovexattr(&file, NAME);
-    write(&file, attributes).and(if is_widened { fchmod(&file, mode) } else { Ok(()) })
 }

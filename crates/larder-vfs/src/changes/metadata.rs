@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Stores the new owners, permissions and times of a file. In an object store, that copies the file
-//! onto itself.
+//! Stores the new owners, permissions, times and extended attributes of a file. In an object store,
+//! that copies the file onto itself.
 
 use std::sync::Arc;
 
 use larder_client::write::CopyRequest;
-use larder_core::{FileStatus, Owners, Ownership, Path, PosixMetadata, Result, StoreKind};
+use larder_core::{FileStatus, Owners, Ownership, Path, PosixMetadata, Result, StoreKind, Xattrs};
 use larder_staging::{Draft, Lineage, StatFields};
 
 use super::setattr::StoredChanges;
@@ -18,10 +18,13 @@ impl Vfs {
     pub(super) async fn set_draft_metadata(
         &self,
         draft: &Arc<Draft>,
-        changes: StoredChanges,
+        changes: StoredChanges<'_>,
     ) -> Result<()> {
         self.set_access_of_base(draft, changes).await?;
         let earlier = draft.metadata_to_restore();
+        if let Some(xattr) = changes.xattr {
+            draft.change_xattrs(|it| xattr.apply_to(it))?;
+        }
         draft.set_metadata(changes.permissions, changes.modified);
         draft.set_ownership(changes.ownership);
         if draft.is_acknowledged() {
@@ -47,7 +50,11 @@ impl Vfs {
 
     /// Gives new owners and permissions to the stored version of a file that is being written. That
     /// version stays if the unsaved data is set aside, and must not get its old mode back.
-    async fn set_access_of_base(&self, draft: &Arc<Draft>, changes: StoredChanges) -> Result<()> {
+    async fn set_access_of_base(
+        &self,
+        draft: &Arc<Draft>,
+        changes: StoredChanges<'_>,
+    ) -> Result<()> {
         let path = &draft.path();
         let changes_to = |base: &FileStatus| {
             let stored = self.names.defaults.stat(base).permissions;
@@ -96,15 +103,16 @@ impl Vfs {
         number: u64,
         path: &Path,
         status: &FileStatus,
-        changes: StoredChanges,
+        changes: StoredChanges<'_>,
     ) -> Result<()> {
         self.names.drafts_of(path)?;
         let requested = self.stat_after(status, changes);
-        if requested == self.names.defaults.stat(status) && changes.ownership.is_empty() {
+        let changes_only_stat = changes.ownership.is_empty() && changes.xattr.is_none();
+        if changes_only_stat && requested == self.names.defaults.stat(status) {
             return Ok(());
         }
         if self.context.begin_change()
-            && self.rebind_if_applied(number, path, requested, changes.ownership).await
+            && self.rebind_if_applied(number, path, requested, changes).await
         {
             return Ok(());
         }
@@ -120,7 +128,7 @@ impl Vfs {
             Ok(copy) => self.names.inodes.rebind(number, Inode::File(path.clone(), copy)),
             Err(error) => {
                 if !error.is_transient()
-                    || !self.rebind_if_applied(number, path, requested, changes.ownership).await
+                    || !self.rebind_if_applied(number, path, requested, changes).await
                 {
                     return Err(error);
                 }
@@ -134,7 +142,7 @@ impl Vfs {
         &self,
         path: &Path,
         status: FileStatus,
-        changes: StoredChanges,
+        changes: StoredChanges<'_>,
     ) -> Result<FileStatus> {
         let requested = self.stat_after(&status, changes);
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
@@ -147,7 +155,7 @@ impl Vfs {
             false => (changes.permissions, changes.modified),
         };
         PosixMetadata { permissions, modified }.apply_to(&mut attributes);
-        changes.ownership.apply_to(&mut attributes);
+        changes.apply_to(&mut attributes)?;
         let uri = self.names.uri_of(path);
         let lineage = Lineage::of(&uri, &status);
         lineage.apply_to(&uri, &mut attributes);
@@ -162,7 +170,7 @@ impl Vfs {
     }
 
     /// Returns what `stat` shows of the version `status` once it has `changes`.
-    fn stat_after(&self, status: &FileStatus, changes: StoredChanges) -> StatFields {
+    fn stat_after(&self, status: &FileStatus, changes: StoredChanges<'_>) -> StatFields {
         let now = self.names.defaults.stat(status);
         StatFields {
             length: now.length,
@@ -178,15 +186,16 @@ impl Vfs {
         number: u64,
         path: &Path,
         requested: StatFields,
-        ownership: Ownership,
+        changes: StoredChanges<'_>,
     ) -> bool {
-        let has_ownership = |it: &FileStatus| {
+        let has_changes = |it: &FileStatus| {
             let mut attributes = it.attributes.clone().unwrap_or_default();
             let before = Ownership::of(&attributes, Owners::Larder);
-            ownership.apply_to(&mut attributes);
+            changes.ownership.apply_to(&mut attributes);
             before == Ownership::of(&attributes, Owners::Larder)
+                && changes.xattr.is_none_or(|it| it.is_applied(&Xattrs::of(&attributes)))
         };
-        let found = self.namespace.revalidated_status(path).await.ok().filter(has_ownership);
+        let found = self.namespace.revalidated_status(path).await.ok().filter(has_changes);
         let found = found.filter(|it| self.names.defaults.stat(it) == requested);
         found.map(|it| self.names.inodes.rebind(number, Inode::File(path.clone(), it))).is_some()
     }

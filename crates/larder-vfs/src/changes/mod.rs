@@ -6,6 +6,7 @@
 //! | `create` | `create`, `mknod`, `mkdir` |
 //! | `writing` | `write`, `fallocate`, `flush`, `fsync` |
 //! | `setattr`, `metadata` | the length, owners, permissions and times |
+//! | `xattr` | `setxattr`, `removexattr` |
 //! | `links`, `copied_links` | symbolic and hard links; the emulation of the latter by copies |
 //! | `remove` | `unlink`, `rmdir`, `rename` |
 
@@ -17,6 +18,7 @@ mod metadata;
 mod remove;
 mod setattr;
 mod writing;
+mod xattr;
 
 pub use setattr::AttributeChanges;
 pub use writing::WriteArgs;

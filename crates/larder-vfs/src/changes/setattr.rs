@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `setattr`: changes length, owners, permissions and times.
 //!
-//! A change of owners, permissions or times is in the store when its call returns, or the call
-//! fails. These changes are stored later, together with something that can still report an error:
+//! A change of owners, permissions, times or extended attributes is in the store when its call
+//! returns, or the call fails. These changes are stored later, together with something that can
+//! still report an error:
 //!
 //! | the file | its metadata is stored |
 //! |---|---|
@@ -14,7 +15,7 @@ use std::{fmt::Debug, pin::pin, sync::Arc, time::SystemTime};
 
 use larder_client::{Caller, message::StatRequest, move_lock::NameGuard};
 use larder_core::{
-    Error, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
+    Attributes, Error, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
     link::EntryOperation,
 };
 use larder_staging::Draft;
@@ -22,6 +23,7 @@ use rustix::fs::{Access, OFlags};
 
 use crate::{
     coordinator::Change,
+    directories::DirectoryChange,
     handles::DraftHold,
     inodes::{DRAFT_TTL, Inode, Stat, abandoned, parent_directory},
     kernel_caches::SystemCall,
@@ -31,6 +33,7 @@ use crate::{
     request::{Request, current_grant, with_grant},
     saves::SaveReason,
     vfs::Vfs,
+    xattr_change::XattrChange,
 };
 
 /// The attributes that a `setattr` request changes.
@@ -54,12 +57,21 @@ pub struct AttributeChanges {
 
 /// [`AttributeChanges`] as they are stored.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct StoredChanges {
+pub(super) struct StoredChanges<'a> {
     pub(super) length: Option<u64>,
     pub(super) handle: Option<u64>,
     pub(super) permissions: Option<u16>,
     pub(super) modified: Option<SystemTime>,
     pub(super) ownership: Ownership,
+    pub(super) xattr: Option<&'a XattrChange>,
+}
+
+impl StoredChanges<'_> {
+    /// Writes the new owners and extended attributes to `attributes`.
+    pub(super) fn apply_to(&self, attributes: &mut Attributes) -> Result<()> {
+        self.ownership.apply_to(attributes);
+        self.xattr.map_or(Ok(()), |it| it.apply_to(attributes))
+    }
 }
 
 impl Vfs {
@@ -77,11 +89,11 @@ impl Vfs {
         let _paths = self.names.lock_paths(Intent::Change, &[number]).await;
         let wanted = changes;
         match changes.length {
-            None => self.change_metadata(request, number, changes).await?,
+            None => self.change_metadata(request, number, changes, None).await?,
             Some(_) => {
                 self.names.authorize_inode(request, number, Access::WRITE_OK)?;
                 self.recall_before_change(request, number).await?;
-                let truncated = self.change_inode(request, number, changes).await;
+                let truncated = self.change_inode(request, number, changes, None).await;
                 truncated.map_err(|it| self.retry_if_stale(it, request, number, OFlags::WRONLY))?
             }
         }
@@ -102,12 +114,13 @@ impl Vfs {
         Ok(self.caches.uncached_if_revoked(Stat { ttl: DRAFT_TTL.min(stat.ttl), ..stat }))
     }
 
-    /// Changes owners, permissions or times, of the file that has the name if it was just replaced.
-    async fn change_metadata(
+    /// Changes the metadata of an inode, or of the file that has its name if it was just replaced.
+    pub(super) async fn change_metadata(
         self: &Arc<Self>,
         request: Request,
         number: u64,
         changes: AttributeChanges,
+        xattr: Option<&XattrChange>,
     ) -> Result<()> {
         self.names.authorize_inode(request, number, Access::WRITE_OK)?;
         let changed = match self.versions.recall(number).await {
@@ -117,7 +130,7 @@ impl Vfs {
             Err(error) => Err(error),
             Ok(()) => {
                 let _turn = Box::pin(self.lock_metadata(number)).await?;
-                self.change_inode(request, number, changes).await
+                self.change_inode(request, number, changes, xattr).await
             }
         };
         let is_replaced = match (&changed, self.names.inodes.get(number).as_deref()) {
@@ -125,7 +138,7 @@ impl Vfs {
             (Ok(()), Some(Inode::Draft(draft))) => draft.is_displaced(),
             (Ok(()), _) => false,
         };
-        if is_replaced && Box::pin(self.change_successor(request, number, changes)).await? {
+        if is_replaced && Box::pin(self.change_successor(request, number, changes, xattr)).await? {
             return Ok(());
         }
         changed
@@ -136,9 +149,11 @@ impl Vfs {
         request: Request,
         number: u64,
         changes: AttributeChanges,
+        xattr: Option<&XattrChange>,
     ) -> Result<()> {
         let grant = self.names.authorize_inode(request, number, Access::WRITE_OK)?;
-        let changes = self.changes_to_store(request, number, changes).await?;
+        let changes =
+            StoredChanges { xattr, ..self.changes_to_store(request, number, changes).await? };
         let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
         self.locks.serve_change(request, Some(number), apply).await
     }
@@ -153,6 +168,7 @@ impl Vfs {
         request: Request,
         number: u64,
         changes: AttributeChanges,
+        xattr: Option<&XattrChange>,
     ) -> Result<bool> {
         let inode = self.names.inode(number)?;
         let Some(path) = &inode.file_path().filter(|it| self.namespace.is_object_store(it)) else {
@@ -185,7 +201,7 @@ impl Vfs {
             if !may_change(&self.caches.stat_of(request, successor.number, &found)) {
                 return Ok(false);
             }
-            self.change_inode(request, successor.number, changes).await.map(|()| true)
+            self.change_inode(request, successor.number, changes, xattr).await.map(|()| true)
         };
         self.context.retry_while_stale(attempt).await
     }
@@ -209,7 +225,7 @@ impl Vfs {
         request: Request,
         number: u64,
         changes: AttributeChanges,
-    ) -> Result<StoredChanges> {
+    ) -> Result<StoredChanges<'static>> {
         let AttributeChanges { length, permissions, uid, gid, modified, accessed, .. } = changes;
         let inode = self.names.inode(number)?;
         if let Inode::Directory(path) = &*inode {
@@ -232,14 +248,21 @@ impl Vfs {
             return Err(Refusal::NotPermitted.error("only root can give a file to another user"));
         }
         let permissions = permissions.map(|it| it & PERMISSIONS);
-        Ok(StoredChanges { length, handle: changes.handle, permissions, modified, ownership })
+        Ok(StoredChanges {
+            length,
+            handle: changes.handle,
+            permissions,
+            modified,
+            ownership,
+            xattr: None,
+        })
     }
 
     async fn apply(
         self: &Arc<Self>,
         request: Request,
         number: u64,
-        changes: StoredChanges,
+        changes: StoredChanges<'_>,
     ) -> Result<()> {
         if changes.length.is_some() {
             return self.truncate(request, number, changes).await;
@@ -254,17 +277,16 @@ impl Vfs {
             Inode::Root => Err(crate::refusal::read_only()),
             Inode::Directory(path) => {
                 self.names.drafts_of(path)?;
-                self.names
-                    .directories
-                    .set_attributes(path, changes.modified, changes.ownership)
-                    .await
+                let StoredChanges { modified, ownership, xattr, .. } = changes;
+                let change = DirectoryChange { ownership, xattr };
+                self.names.directories.set_attributes(path, modified, change).await
             }
             Inode::File(path, status) if self.names.is_removed(number) => {
                 let mut status = status.clone();
                 let StoredChanges { permissions, modified, .. } = changes;
                 PosixMetadata { permissions, modified }
                     .apply_to(status.attributes.get_or_insert_default());
-                changes.ownership.apply_to(status.attributes.get_or_insert_default());
+                changes.apply_to(status.attributes.get_or_insert_default())?;
                 self.names.inodes.rebind(number, Inode::File(path.clone(), status));
                 Ok(())
             }
@@ -319,7 +341,7 @@ impl Vfs {
             .filter(|it| it.number == number)
     }
 
-    async fn set_draft(&self, draft: &Arc<Draft>, changes: StoredChanges) -> Result<()> {
+    async fn set_draft(&self, draft: &Arc<Draft>, changes: StoredChanges<'_>) -> Result<()> {
         if draft.is_abandoned() {
             return Err(abandoned());
         }
@@ -347,7 +369,7 @@ impl Vfs {
         self: &Arc<Self>,
         request: Request,
         number: u64,
-        changes: StoredChanges,
+        changes: StoredChanges<'_>,
     ) -> Result<()> {
         if changes.handle.is_none() && self.coordinator.follows_renames() {
             self.check_opener(request, number, true)?;

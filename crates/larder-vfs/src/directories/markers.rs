@@ -35,6 +35,7 @@ use crate::{
     coordinator::Change,
     request::{current_grant, with_grant},
     store::put_small,
+    xattr_change::XattrChange,
 };
 
 /// The delay before a change is saved, and between the attempts.
@@ -48,6 +49,24 @@ const MARKER_AGE_MAX: Duration = Duration::from_secs(3);
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
 /// The content type that object store tools use for directory markers.
 const DIRECTORY: &str = "application/x-directory";
+
+/// What a program changes of a directory, apart from its time.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DirectoryChange<'a> {
+    pub(crate) ownership: Ownership,
+    pub(crate) xattr: Option<&'a XattrChange>,
+}
+
+impl DirectoryChange<'_> {
+    fn is_empty(&self) -> bool {
+        self.ownership.is_empty() && self.xattr.is_none()
+    }
+
+    fn apply_to(&self, marker: &mut Attributes) -> Result<()> {
+        self.ownership.apply_to(marker);
+        self.xattr.map_or(Ok(()), |it| it.apply_to(marker))
+    }
+}
 
 impl Directories {
     /// Restores the changes of a previous process, and resumes saving them.
@@ -79,12 +98,12 @@ impl Directories {
         Ok(())
     }
 
-    /// Saves the time, the owners or the mode that a program sets.
+    /// Saves the time, owners, mode or extended attribute that a program sets.
     pub(crate) async fn set_attributes(
         self: &Arc<Self>,
         directory: &Path,
         mut time: Option<SystemTime>,
-        change: Ownership,
+        change: DirectoryChange<'_>,
     ) -> Result<()> {
         let is_object_store = self.namespace.is_object_store(directory);
         if let Some(time) = time.take_if(|_| !is_object_store || directory.key.is_root()) {
@@ -94,7 +113,10 @@ impl Directories {
         match is_object_store {
             _ if time.is_none() && change.is_empty() => Ok(()),
             true => self.set_in_marker(directory, time, change).await,
-            false => self.set_native_ownership(directory, change).await,
+            false => match change.xattr {
+                Some(xattr) => self.change_native_xattr(directory, xattr).await,
+                None => self.set_native_ownership(directory, change.ownership).await,
+            },
         }
     }
 
@@ -113,14 +135,15 @@ impl Directories {
         &self,
         directory: &Path,
         time: Option<SystemTime>,
-        change: Ownership,
+        change: DirectoryChange<'_>,
     ) -> Result<()> {
+        let mut amended = Ok(());
         let amend = |marker: &mut Attributes| {
             PosixMetadata { permissions: None, modified: time }.apply_to(marker);
-            change.apply_to(marker);
+            amended = change.apply_to(marker);
         };
         if self.amend_queued(directory, amend) {
-            return Ok(());
+            return amended;
         }
         self.wait_for_queued(directory).await?;
         let marker = Self::marker_of(directory)?;
@@ -133,17 +156,22 @@ impl Directories {
                 Err(error) if !error.is_transient() => error,
                 updated => return updated,
             };
-            let ownership = match error.kind() {
-                ErrorKind::NotFound => change,
+            let (ownership, xattrs) = match error.kind() {
+                ErrorKind::NotFound => Default::default(),
                 // Some stores can't copy a marker.
-                _ if change.is_empty() => self.known_ownership(directory).unwrap_or_default(),
+                _ if change.is_empty() => (
+                    self.known_ownership(directory).unwrap_or_default(),
+                    self.xattrs(directory).await?,
+                ),
                 _ => return Err(error),
             };
             if !self.exists(directory).await? {
                 return Err(error);
             }
             let time = time.unwrap_or_else(|| self.time(directory).0);
-            let attributes = new_marker(0o755, Some(time), ownership);
+            let mut attributes = new_marker(0o755, Some(time), ownership);
+            xattrs.apply_to(&mut attributes);
+            change.apply_to(&mut attributes)?;
             put_small(&self.filesystem, &marker, &[], attributes.clone(), None).await?;
             Ok(attributes)
         };
@@ -301,7 +329,7 @@ impl Directories {
             return Ok(false);
         }
         let _turn = self.exclude_other_nodes(directory).await?;
-        match self.update_marker(directory, Some(local), Ownership::default()).await {
+        match self.update_marker(directory, Some(local), DirectoryChange::default()).await {
             Ok(marker) => {
                 self.set_stored(directory, &marker);
                 Ok(true)
@@ -331,7 +359,7 @@ impl Directories {
         &self,
         directory: &Path,
         local: Option<LocalTime>,
-        change: Ownership,
+        change: DirectoryChange<'_>,
     ) -> Result<Attributes> {
         let grant = current_grant();
         let stat = StatRequest::with_user_metadata(directory.clone());
@@ -351,7 +379,7 @@ impl Directories {
         let local = local.filter(|it| it.saving == Saving::Always || is_later(it.time));
         PosixMetadata { permissions: None, modified: local.map(|it| it.time) }
             .apply_to(&mut attributes);
-        change.apply_to(&mut attributes);
+        change.apply_to(&mut attributes)?;
         let copy = CopyRequest::new(directory.clone(), directory.clone());
         let copy =
             CopyRequest { attributes: Some(attributes.clone()), source: Some(status), ..copy };

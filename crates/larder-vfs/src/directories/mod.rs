@@ -3,7 +3,7 @@
 //!
 //! `times` finds a directory's time in the store. `local_times` holds what this mount has changed,
 //! until `markers` has saved it. `keeping` gives a directory a marker before it loses its last
-//! entry, and `emptied` stands in if that fails.
+//! entry, and `emptied` stands in if that fails. `xattrs` reads extended attributes.
 
 mod emptied;
 mod keeping;
@@ -11,6 +11,7 @@ mod local_times;
 mod markers;
 mod queued;
 mod times;
+mod xattrs;
 
-pub(crate) use markers::{CLOCK_SKEW_MAX, first_two};
+pub(crate) use markers::{CLOCK_SKEW_MAX, DirectoryChange, first_two};
 pub(crate) use times::{Directories, SUBDIRECTORIES_MAX, TimeSource};

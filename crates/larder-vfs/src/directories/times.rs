@@ -28,7 +28,7 @@ use larder_client::{
 };
 use larder_core::{
     Attributes, Error, FileStatus, Key, MountName, Owners, Ownership, Path, PosixMetadata, Result,
-    StoreKind, UnixMillis,
+    StoreKind, UnixMillis, Xattrs,
     link::{EntryOperation, RECORDS_OWNERS},
     optional,
     path::SNAPSHOTS,
@@ -91,6 +91,8 @@ struct CachedTime {
     time: Option<SystemTime>,
     /// `None` until the store has been asked.
     ownership: Option<Ownership>,
+    /// Whether the store has, or may have, extended attributes beside the owners.
+    may_have_xattrs: bool,
     /// Whether the marker was looked for since it last changed.
     is_checked: bool,
     expires: Duration,
@@ -168,6 +170,14 @@ impl Directories {
 
     pub(super) fn known_ownership(&self, directory: &Path) -> Option<Ownership> {
         self.cached(directory).ownership
+    }
+
+    /// Returns whether `directory` is known to have no extended attributes.
+    pub(super) fn lacks_xattrs(&self, directory: &Path) -> bool {
+        matches!(
+            self.cached(directory),
+            CachedTime { ownership: Some(_), may_have_xattrs: false, .. }
+        )
     }
 
     pub(crate) fn has_marker(&self, directory: &Path) -> bool {
@@ -327,20 +337,30 @@ impl Directories {
 
     /// Fails if the file system of such a directory can't record owners.
     pub(crate) async fn check_records_owners(&self, directory: &Path) -> Result<()> {
-        match optional(self.native_status(directory).await)?.and_then(|it| it.attributes) {
-            Some(it) if it.user_value(RECORDS_OWNERS).is_none() => Err(not_kept()),
-            _ => Ok(()),
-        }
+        self.records_metadata(directory).await?.ok_or_else(not_kept)
+    }
+
+    /// Returns whether that file system can record owners and extended attributes.
+    pub(crate) async fn records_metadata(&self, directory: &Path) -> Result<bool> {
+        let attributes =
+            optional(self.native_status(directory).await)?.and_then(|it| it.attributes);
+        Ok(attributes.is_none_or(|it| it.user_value(RECORDS_OWNERS).is_some()))
     }
 
     async fn fetch_native(&self, directory: &Path) -> Result<CachedTime> {
         let FileStatus { attributes, modified, .. } = self.native_status(directory).await?;
         let owners = self.namespace.owners(directory);
+        let may_have_xattrs = attributes.as_ref().is_some_and(|it| !Xattrs::of(it).is_empty());
         let ownership = attributes.map(|it| Ownership::of(&it, owners).or_native(&it, owners));
-        Ok(CachedTime { time: Some(modified.to_system_time()), ownership, ..CachedTime::default() })
+        Ok(CachedTime {
+            time: Some(modified.to_system_time()),
+            ownership,
+            may_have_xattrs,
+            ..CachedTime::default()
+        })
     }
 
-    async fn native_status(&self, directory: &Path) -> Result<FileStatus> {
+    pub(super) async fn native_status(&self, directory: &Path) -> Result<FileStatus> {
         let grant = Grant::internal();
         let stat = EntryOperation::StatDirectory;
         let mut found = self.filesystem.writer().by_name(&grant, directory.clone(), stat).await?;
@@ -349,19 +369,23 @@ impl Directories {
 
     /// Like [`Self::read_marker`], but sends no request for a marker that is known to be missing.
     async fn read_marker_if_present(&self, directory: &Path) -> Result<CachedTime> {
-        let age = match self.namespace.owners(directory) {
-            Owners::Off => Some(Duration::ZERO),
-            _ => self.filesystem.lacks_marker(&Self::marker_of(directory)?).await,
-        };
-        let Some(age) = age else { return self.read_marker(directory).await };
-        Ok(CachedTime { age, ownership: Some(Ownership::default()), ..CachedTime::default() })
+        let plain = CachedTime { ownership: Some(Ownership::default()), ..CachedTime::default() };
+        if self.namespace.owners(directory) == Owners::Off {
+            return Ok(CachedTime { may_have_xattrs: true, ..plain });
+        }
+        match self.filesystem.lacks_marker(&Self::marker_of(directory)?).await {
+            Some(age) => Ok(CachedTime { age, ..plain }),
+            None => self.read_marker(directory).await,
+        }
     }
 
     async fn read_marker(&self, directory: &Path) -> Result<CachedTime> {
         let marker = Self::marker_of(directory)?;
         let known = self.cached(directory);
         // Few roots have one, and looking again is worth a request only if there are other users.
-        let is_absent = known.is_checked && known.ownership.is_some_and(|it| it.is_empty());
+        let is_absent = known.is_checked
+            && known.ownership.is_some_and(|it| it.is_empty())
+            && !known.may_have_xattrs;
         if directory.key.is_root() && is_absent && !self.is_guarded(directory) {
             return Ok(CachedTime::default());
         }
@@ -388,7 +412,9 @@ impl Directories {
             PosixMetadata::from_attributes(marker).modified.filter(|_| !directory.key.is_root());
         let ownership = Some(Ownership::of(marker, self.namespace.owners(directory)));
         let is_marked = time.is_some() && self.namespace.is_object_store(directory);
-        CachedTime { time, ownership, is_marked, is_checked: true, ..CachedTime::default() }
+        let may_have_xattrs = !Xattrs::of(marker).is_empty();
+        let known = CachedTime { time, ownership, may_have_xattrs, ..CachedTime::default() };
+        CachedTime { is_marked, is_checked: true, ..known }
     }
 
     /// Caches a marker that was just written.

@@ -107,7 +107,13 @@ impl SystemCall {
             | libc::SYS_faccessat
             | libc::SYS_fchmodat
             | libc::SYS_getxattr
-            | libc::SYS_lgetxattr => Self::ByPath,
+            | libc::SYS_lgetxattr
+            | libc::SYS_listxattr
+            | libc::SYS_llistxattr
+            | libc::SYS_setxattr
+            | libc::SYS_lsetxattr
+            | libc::SYS_removexattr
+            | libc::SYS_lremovexattr => Self::ByPath,
             #[cfg(target_arch = "x86_64")]
             libc::SYS_open => open(argument(1)?),
             #[cfg(target_arch = "x86_64")]

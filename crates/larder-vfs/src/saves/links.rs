@@ -80,6 +80,7 @@ pub(crate) fn draft_link(draft: &Draft, to: &Key, id: u64) -> (LinkRequest, Stat
     };
     let mut own = draft.copy_source().map(|(_, attributes)| attributes).unwrap_or_default();
     draft.ownership(Owners::Larder).apply_to(&mut own);
+    draft.xattrs().apply_to(&mut own);
     let attributes = link_attributes(own, stat);
     (LinkRequest { from: draft.path(), to: to.clone(), content, attributes, id }, stat)
 }

@@ -74,7 +74,12 @@ impl Writer {
                     Err(_) => Vec::new(),
                 };
                 this.invalidate_with_suffixes(&mount, &names, &["", "/"]).await;
-                if !matches!(call, EntryOperation::SetTime(_) | EntryOperation::SetOwnership(_)) {
+                if !matches!(
+                    call,
+                    EntryOperation::SetTime(_)
+                        | EntryOperation::SetOwnership(_)
+                        | EntryOperation::SetXattrs(_)
+                ) {
                     this.invalidate_cached_below(&mount, &names).await;
                 }
                 if matches!(call, EntryOperation::Rename { .. }) {
