@@ -1,11 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """A directory without a marker stays when the mount removes its last entry, and never returns."""
 
+import contextlib
+import json
 import os
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
+from botocore.exceptions import ClientError
+from support.harness import call
 from support.idle import until_idle
 from support.proxied_lake import ProxiedLake, error_of
 
@@ -45,6 +50,22 @@ def test_a_removed_directory_does_not_return(lake):
             remove(f"{route}-{name}")
     until_idle(larder)
     assert {it.partition("/")[0] for it in lake.keys("")} == {"moved"}
+
+
+def test_a_late_time_does_not_fail_the_move_of_its_directory(lake):
+    lake.put("old/", b"")
+    lake.larder.start()
+    lake.proxy.faults({"match": {"method": "HEAD", "path_contains": "/old/"}, "action": {"delay": {"ms": 1500}}})
+    marker, checks = {"Bucket": lake.bucket, "Key": "old/"}, 0
+    with ThreadPoolExecutor() as pool:
+        move = pool.submit(lake.larder.cli, "mv", "-r", "/lake/old/", "/lake/new/")
+        # Before each check of the marker, it gets a later second, by the request that a mount sends.
+        while not wait([move], timeout=1.1).done:
+            if checks < (checks := json.loads(call(f"{lake.proxy.control}/faults"))[0]["fired"]):
+                with contextlib.suppress(ClientError):
+                    lake.server.s3.copy_object(**marker, CopySource=marker, MetadataDirective="REPLACE")
+        move.result()
+    assert lake.keys("") == ["new/old/"]
 
 
 def test_a_late_time_brings_no_parent_back_in_a_directory_store(make_larder, tmp_path):

@@ -385,8 +385,9 @@ impl Location {
     /// Fails with `Stale` if it was modified.
     pub(crate) async fn stat_unchanged(&self, listed: &Entry) -> Result<Option<Entry>> {
         let Some(now) = self.stat(&listed.key).await? else { return Ok(None) };
-        // Skip the modification check for directories, because the job's own removals change them.
-        let is_directory = listed.is_marker() && self.is_directory();
+        // The time of a directory proves nothing. The job's own removals change it, and a mount
+        // stores it some time after the change of an entry.
+        let is_directory = listed.is_marker() && now.is_marker();
         if !is_directory && !self.is_unchanged(&listed.status, &now.status) {
             return Err(modified());
         }
