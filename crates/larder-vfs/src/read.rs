@@ -174,8 +174,9 @@ impl StoredRead {
             }
             let mut ahead = None;
             if let Some(open) = buffered.as_ref().filter(|it| it.faults.applies_to(range)) {
-                let file = (filesystem, &file.handle);
-                match Box::pin(open.faults.decide(file, request.task(), range)).await {
+                match Box::pin(open.faults.decide(filesystem, &file.handle, request.task(), range))
+                    .await
+                {
                     ReadDecision::Serve => {}
                     ReadDecision::ServeWithAhead(bytes) => ahead = Some(bytes),
                     ReadDecision::Decline => {

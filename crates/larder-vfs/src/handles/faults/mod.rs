@@ -81,7 +81,8 @@ impl FaultFilter {
     /// Decides whether to serve a request that `thread` has sent through the page cache.
     pub(crate) async fn decide(
         &self,
-        (filesystem, handle): (&Filesystem, &FileHandle),
+        filesystem: &Filesystem,
+        handle: &FileHandle,
         thread: ProcessTask,
         range: ByteRange,
     ) -> ReadDecision {
