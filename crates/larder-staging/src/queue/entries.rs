@@ -63,6 +63,9 @@ pub(super) enum Writer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct EntryId(u64);
 
+/// The sequence number of an entry, and its id.
+type OrderKey = (u64, EntryId);
+
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) standing: Standing,
@@ -119,11 +122,11 @@ pub(super) enum Progress {
 #[derive(Debug, Default)]
 pub(super) struct Entries {
     by_id: HashMap<EntryId, Entry>,
-    acknowledged: BTreeSet<(u64, EntryId)>,
+    acknowledged: BTreeSet<OrderKey>,
     /// The acknowledged entries that are not removals.
-    uploads: BTreeSet<(u64, EntryId)>,
+    uploads: BTreeSet<OrderKey>,
     /// The entries that wait for earlier ones.
-    followers: BTreeSet<(u64, EntryId)>,
+    followers: BTreeSet<OrderKey>,
     bytes: u64,
     /// The source of ids, of sequence numbers and of the times of turns.
     counter: u64,
@@ -282,7 +285,7 @@ impl Entries {
         self.acknowledged.first().map(|(_, id)| *id)
     }
 
-    fn follows_upload(&self, key: (u64, EntryId)) -> bool {
+    fn follows_upload(&self, key: OrderKey) -> bool {
         self.uploads.first().is_some_and(|first| *first < key)
     }
 

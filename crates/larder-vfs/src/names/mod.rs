@@ -8,15 +8,16 @@
 //! | `authorization` | who may see or change a name |
 //! | `owners` | owners, groups and the upper mode bits |
 //! | `placeholders` | reserving a temporary name in the store |
+//! | `recall` | the acknowledged changes of other mounts and nodes |
 //! | `removal` | removing a name from the store, once |
 
 mod authorization;
 mod owners;
 mod paths;
 mod placeholders;
+mod recall;
 mod removal;
 mod tree;
-mod write_back;
 
 pub(crate) use authorization::EntryAction;
 pub(crate) use owners::{PERMISSIONS, without_set_id};
