@@ -66,7 +66,8 @@ impl Cluster {
     pub(crate) fn start(settings: Settings) -> Self {
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.expect("a temporary directory can be created");
-        let clock = Clock::manual(UnixMillis(1_800_000_000_000));
+        // Recovery compares it with the times of staged files, so it must be in the real past.
+        let clock = Clock::manual(UnixMillis(1_700_000_000_000));
         let disk = Disk::new(directory.path());
         let activity = Arc::new(Activity {
             threads: 0.into(),
