@@ -83,6 +83,12 @@ fn write_back_keeps_its_files_and_their_order() {
     assert_mount_passes(&["--write-back", "--count", "40"]);
 }
 
+/// Crashes at each write, with and without the mount, and at each request that changes the store.
+#[test]
+fn a_crash_at_any_point_loses_no_acknowledged_change() {
+    assert_mount_passes(&["--failure-points", "--count", "3"]);
+}
+
 #[test]
 fn races_on_two_mounts_lose_no_acknowledged_write() {
     assert_mount_passes(&["--races", "--count", "40"]);

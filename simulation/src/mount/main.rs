@@ -16,19 +16,22 @@
 //! | `race`, `run_race` | the rounds of a race, and their execution |
 //! | `sharing/` | three nodes with locks, cuts, freezes and files of equal content |
 //! | `write_back/` | the order in which queued files reach the store |
+//! | `failure_points/` | a crash or an error at each write and each request in turn |
 //! | `scripts` | races and sequences that are written out |
 //! | `ledger` | which writes the store must have |
 //! | `schedule` | the order of concurrent store requests |
 //! | `kernel`, `kernel_caches`, `kernel_checks` | turns system calls into requests, as Linux does |
-//! | `server` | the process that serves them, and its successors |
+//! | `server`, `kill_switch` | the process that serves them, its end, and its successors |
 //! | `cluster`, `peers`, `lock_host` | runs the servers, and connects them |
 //! | `store`, `disk` | a store that fails, and a staging disk that fills up |
 
 mod cluster;
 mod disk;
+mod failure_points;
 mod kernel;
 mod kernel_caches;
 mod kernel_checks;
+mod kill_switch;
 mod ledger;
 mod lock_host;
 mod model;
@@ -44,7 +47,7 @@ mod step;
 mod store;
 mod write_back;
 
-use std::{panic::catch_unwind, process::ExitCode};
+use std::{panic::catch_unwind, process::ExitCode, sync::atomic::AtomicU64};
 
 use clap::Parser;
 use larder_simulation::Seeds;
@@ -74,6 +77,9 @@ struct Arguments {
     /// observed.
     #[arg(long)]
     write_back: bool,
+    /// Run a short program for each seed instead, once for each of its failure points.
+    #[arg(long)]
+    failure_points: bool,
     /// Run the races and sequences that are written out instead.
     #[arg(long)]
     scripts: bool,
@@ -95,6 +101,9 @@ fn main() -> ExitCode {
             result.err().map(|report| println!("{description}\n{report}\n"))
         });
         return if failures.count() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
+    if arguments.failure_points {
+        return sweep_failure_points(&arguments.seeds);
     }
     if arguments.sharing {
         return arguments.seeds.run("scenarios", |seed| {
@@ -129,6 +138,16 @@ fn main() -> ExitCode {
             format!("--first {seed} --count 1\n{report}\n")
         })
     })
+}
+
+fn sweep_failure_points(seeds: &Seeds) -> ExitCode {
+    let injected = AtomicU64::new(0);
+    let code = seeds.run("programs", |seed| {
+        failure_points::sweep(seed, &injected)
+            .map_err(|report| format!("--failure-points --first {seed} --count 1\n{report}\n"))
+    });
+    println!("{} faults injected", injected.into_inner());
+    code
 }
 
 fn try_run(sequence: &Sequence) -> Result<(), String> {

@@ -8,7 +8,6 @@ use std::{
     cell::{Cell, Ref, RefCell},
     fs::{self, File},
     future::poll_fn,
-    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     pin::pin,
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -28,7 +27,6 @@ use larder_staging::mount_journal::{MountJournal, Records};
 use larder_ufs::mount::MountedStore;
 use larder_vfs::{Request, RequestId, Vfs, VfsParts, WriteBackPolicy};
 use larder_worker::{OpenedMount, Worker, WorkerParts};
-use rustix::fs::{MemfdFlags, SeekFrom, memfd_create, seek};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     sync::{Notify, SetOnce},
@@ -37,6 +35,7 @@ use tokio::{
 use crate::{
     cluster::{Activity, NodeIndex},
     kernel_caches::KernelCaches,
+    kill_switch::KillSwitch,
     peers::{Endpoint, Link, Network, id},
     step::{Content, Name},
     store::{Connection, Store, key},
@@ -54,6 +53,7 @@ pub(crate) struct Server {
     pub(crate) downtime: Cell<Duration>,
     /// Whether a crash has ended the mount that the kernel knows.
     pub(crate) has_lost_mount: Cell<bool>,
+    pub(crate) kill_switch: Arc<KillSwitch>,
     node: NodeIndex,
     store: Arc<Store>,
     network: Arc<Network>,
@@ -71,7 +71,6 @@ struct Process {
     is_idle: Arc<Notify>,
     connection: Arc<Connection>,
     worker: Arc<Worker>,
-    journal: MountJournal,
     vfs: Arc<Vfs>,
 }
 
@@ -106,6 +105,7 @@ impl Server {
             keeps_mount: true.into(),
             downtime: Duration::ZERO.into(),
             has_lost_mount: false.into(),
+            kill_switch: Arc::default(),
             node,
             store: Arc::clone(store),
             network: Arc::clone(network),
@@ -148,8 +148,8 @@ impl Server {
     /// Puts the state of the process out of its reach, and returns its journal.
     fn snapshot(&self) -> File {
         fs::rename(&self.staging, self.hidden()).expect("the staging directory exists");
-        _ = self.process().connection.closed.set(());
-        copy_of(&self.process().journal)
+        self.kill_switch.kill();
+        self.kill_switch.journal()
     }
 
     fn hidden(&self) -> PathBuf {
@@ -197,7 +197,7 @@ impl Server {
             // Dropping an unfinished call would change the journal.
             let journal = served.is_none().then(|| self.snapshot());
             drop(work);
-            let is_lost = self.store.lock().loses_reply();
+            let is_lost = self.store.lock().loses_reply() || self.kill_switch.has_killed();
             match served {
                 Some(result) if !is_lost => {
                     vfs.answered(request);
@@ -290,6 +290,7 @@ impl Server {
             wants_crash: false.into(),
             closed: SetOnce::new(),
         });
+        self.kill_switch.arm(&connection, &journal);
         let endpoint = self.open_node(&connection);
         let exchange = endpoint.locks.unsaved_exchange();
         exchange.iter().for_each(|it| it.carry_barriers(&endpoint.files));
@@ -297,7 +298,7 @@ impl Server {
             filesystem: Arc::clone(&endpoint.files),
             runtime: runtime.handle().clone(),
             kernel: Arc::clone(&self.caches) as _,
-            journal: journal.clone(),
+            journal,
             root: None,
             uid: None,
             gid: None,
@@ -318,12 +319,14 @@ impl Server {
         .expect("the staging directory is usable");
         let recovery =
             adopted.map_or_else(|| vfs.recover(), |(_, mut records)| vfs.adopt(&mut records));
-        vfs.start(recovery.expect("the mount can be adopted"));
+        if !self.kill_switch.has_killed() {
+            vfs.start(recovery.expect("the mount can be adopted"));
+        }
         exchange.iter().for_each(|it| it.begin_answering(&endpoint.files));
         drop(entered);
         let worker = Arc::clone(&endpoint.worker);
         self.network.endpoints()[self.node] = Some(endpoint);
-        self.process.replace(Some(Process { runtime, is_idle, connection, worker, journal, vfs }));
+        self.process.replace(Some(Process { runtime, is_idle, connection, worker, vfs }));
     }
 
     fn open_node(&self, connection: &Arc<Connection>) -> Endpoint {
@@ -403,17 +406,4 @@ fn new_runtime(activity: &Arc<Activity>, is_idle: Arc<Notify>) -> Runtime {
 
 fn mount_name() -> MountName {
     MountName::from_user_input(MOUNT).expect("the name is valid")
-}
-
-fn copy_of(journal: &MountJournal) -> File {
-    let original = journal.descriptor().and_then(|it| it.try_clone_to_owned().ok());
-    let original = File::from(original.expect("the journal is enabled"));
-    let copy = || -> std::io::Result<File> {
-        let mut used = vec![0; seek(&original, SeekFrom::Hole(0))? as usize];
-        original.read_exact_at(&mut used, 0)?;
-        let copy = File::from(memfd_create("journal", MemfdFlags::CLOEXEC)?);
-        copy.write_all_at(&used, 0)?;
-        copy.set_len(original.metadata()?.len()).map(|()| copy)
-    };
-    copy().expect("there is memory")
 }

@@ -58,7 +58,7 @@ pub(crate) struct Content {
 }
 
 /// What goes wrong during a call. The number counts the store requests, or the kernel's requests
-/// for `LostReply`, that pass first.
+/// for `LostReply`, or the writes to the staging directory, that pass first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Rejection(u64),
@@ -69,6 +69,12 @@ pub(crate) enum Fault {
     /// The server crashes when it has served a request, before the kernel has the reply.
     LostReply(u64),
     FullDisk,
+    /// The server crashes instead of making a write.
+    CrashAtWrite(u64),
+    /// One write finds the disk full.
+    FailedWrite(u64),
+    /// A write finds the disk full, and so do all later ones.
+    DiskFillsAt(u64),
     /// Another node replaces or removes the file between the lookup and the open.
     Race(Option<Content>),
 }
@@ -125,6 +131,12 @@ impl Settings {
 
     pub(crate) fn with_write_back(self) -> Self {
         Self { has_write_back: true, ..self }
+    }
+}
+
+impl Fault {
+    pub(crate) fn is_at_write(self) -> bool {
+        matches!(self, Self::CrashAtWrite(_) | Self::FailedWrite(_) | Self::DiskFillsAt(_))
     }
 }
 

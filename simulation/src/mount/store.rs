@@ -43,6 +43,8 @@ pub(crate) struct Store {
 #[derive(Debug, Default)]
 pub(crate) struct StoreState {
     pub(crate) plan: Option<Fault>,
+    /// Whether the plan passes over the requests that change nothing.
+    pub(crate) spares_reads: bool,
     /// Whether a request has failed.
     pub(crate) has_failed: bool,
     pub(crate) schedule: Schedule,
@@ -149,8 +151,9 @@ impl StoreState {
     }
 
     /// Returns the fault that the next request meets.
-    fn next(&mut self) -> Option<Fault> {
+    fn next(&mut self, what: Request<'_>) -> Option<Fault> {
         match self.plan.as_mut()? {
+            _ if self.spares_reads && what.change().is_none() => None,
             Fault::Outage(0) => self.plan,
             Fault::Rejection(0)
             | Fault::LostResponse(0)
@@ -164,7 +167,20 @@ impl StoreState {
                 *skip -= 1;
                 None
             }
-            Fault::LostReply(_) | Fault::FullDisk | Fault::Race(_) => None,
+            _ => None,
+        }
+    }
+
+    /// Returns the fault that the next write to the staging directory meets.
+    pub(crate) fn next_at_write(&mut self) -> Option<Fault> {
+        match self.plan.as_mut()? {
+            Fault::DiskFillsAt(0) => self.plan,
+            Fault::CrashAtWrite(0) | Fault::FailedWrite(0) => self.plan.take(),
+            Fault::CrashAtWrite(skip) | Fault::FailedWrite(skip) | Fault::DiskFillsAt(skip) => {
+                *skip -= 1;
+                None
+            }
+            _ => None,
         }
     }
 }
@@ -180,7 +196,7 @@ impl Connection {
         if what.change().is_some() {
             fence::check()?;
         }
-        let fault = self.store.lock().next();
+        let fault = self.store.lock().next(what);
         let result = match fault {
             Some(Fault::Rejection(_) | Fault::Outage(_) | Fault::CrashBefore(_)) => Err(lost()),
             _ => serve.await,

@@ -15,5 +15,6 @@ mod observer;
 mod program;
 mod run;
 
-pub(crate) use program::Program;
+pub(crate) use observer::Observer;
+pub(crate) use program::{MARKERS, Program};
 pub(crate) use run::run;

@@ -17,23 +17,23 @@ use crate::{
 };
 
 /// The content of each file.
-pub(super) type Files = BTreeMap<String, Vec<u8>>;
+pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
 #[derive(Debug)]
-pub(super) struct Observer {
+pub(crate) struct Observer {
     /// The states of the mount, up to that of the action in progress.
     history: Vec<Files>,
     /// The node that has brought about each of them, or `None` for another client of the store.
     authors: Vec<Option<NodeIndex>>,
     /// The author of the action in progress.
-    pub(super) author: Option<NodeIndex>,
+    pub(crate) author: Option<NodeIndex>,
     stored: Files,
     /// For each name, the earliest state that the store's file may be from.
     reached: BTreeMap<String, usize>,
 }
 
 impl Observer {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             history: vec![Files::new()],
             authors: vec![None],
@@ -48,7 +48,7 @@ impl Observer {
     }
 
     /// Records a change that the program is about to make.
-    pub(super) fn change(&mut self, change: impl FnOnce(&mut Files)) {
+    pub(crate) fn change(&mut self, change: impl FnOnce(&mut Files)) {
         let mut files = self.files().clone();
         change(&mut files);
         self.history.push(files);
@@ -56,7 +56,7 @@ impl Observer {
     }
 
     /// Checks that the store may now have `data` at `name`.
-    pub(super) fn observe(&mut self, name: &str, data: Option<Vec<u8>>) -> Checked {
+    pub(crate) fn observe(&mut self, name: &str, data: Option<Vec<u8>>) -> Checked {
         let old = self.stored.remove(name);
         self.stored.extend(data.clone().map(|it| (name.to_owned(), it)));
         if old == data {

@@ -13,7 +13,7 @@ use crate::{
 
 pub(super) const DIRECTORY: Name = "d";
 pub(super) const FILES: [Name; 5] = ["a", "b", "c", "d/a", "d/b"];
-pub(super) const MARKERS: [Name; 2] = ["d/_SUCCESS", "latest"];
+pub(crate) const MARKERS: [Name; 2] = ["d/_SUCCESS", "latest"];
 /// The name under which a file is written before it is renamed.
 pub(super) const TEMPORARY: Name = "d/temporary";
 const ACTIONS: usize = 40;
