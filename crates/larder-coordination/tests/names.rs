@@ -761,3 +761,22 @@ fn a_queue_is_known_before_its_first_change_and_reaches_a_node_with_another_arbi
     cluster.wait(seconds(2));
     assert!(knows_queue(3));
 }
+
+#[test]
+fn a_vote_does_not_count_for_a_session_that_began_after_it() {
+    let cluster = Cluster::start(3, 0);
+    cluster.claim(1, "rename", "a/f");
+    cluster.world.cut(0, 1, NEVER);
+    let rename = cluster.begin(2, "rename", "b/f");
+    cluster.wait(Duration::from_millis(800));
+    assert!(!rename.is_finished());
+}
+
+#[test]
+fn a_restarted_node_outwaits_the_vote_that_it_may_have_given() {
+    let mut cluster = Cluster::start(2, 0);
+    cluster.world.isolate(0, NEVER);
+    cluster.restart(1);
+    cluster.finish(cluster.begin(1, "rename", "f"), seconds(12)).unwrap();
+    assert!(cluster.now() > seconds(7));
+}

@@ -16,6 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::FutureExt;
 use larder_async_trait::async_trait;
 use larder_client::Presence;
 use larder_coordination::{
@@ -65,6 +66,8 @@ struct State {
     calm_until: Duration,
     holders: Vec<Holder>,
     last_granted: [Duration; NODES],
+    cache_expiries: [u64; NODES],
+    revalidations: u64,
     grants: u64,
     lapses: u64,
 }
@@ -196,7 +199,9 @@ impl LockHost for Host {
         Vec::new()
     }
 
-    async fn expire_cache(&self) {}
+    async fn expire_cache(&self) {
+        self.0.state.lock().cache_expiries[self.1] += 1;
+    }
 
     async fn obstacle(&self, domain: &Domain) -> Result<Option<String>> {
         if self.read(domain, StoredObject::Register).await?.is_none() {
@@ -506,4 +511,147 @@ fn an_idle_session_removes_its_register_although_its_first_attempt_fails() {
     };
     assert_eq!(sessions_at(25), Some(1));
     assert_eq!(sessions_at(120), None);
+}
+
+/// Nodes on one clock that meet only the faults that a test names.
+struct Script {
+    world: Arc<World>,
+    network: Runtime,
+    nodes: [(Runtime, Arc<MountLocks>); NODES],
+    frozen: Option<usize>,
+}
+
+impl Script {
+    /// The first three nodes join the register in their order, so the first is the arbiter.
+    fn start() -> Self {
+        let runtime = || Builder::new_current_thread().build().unwrap();
+        let network = runtime();
+        let world = Arc::new(World {
+            clock: Clock::manual(UnixMillis(0)),
+            random: Random::seeded(1),
+            network: network.handle().clone(),
+            has_several_roots: false,
+            state: Mutex::new(State { calm_until: NEVER, ..State::default() }),
+        });
+        let nodes = std::array::from_fn(|node| {
+            let (runtime, service) = (runtime(), Arc::new(LockService::default()));
+            let host = Arc::new(Host(Arc::clone(&world), node));
+            service.connect(host, world.clock.clone(), Random::seeded(node as u64));
+            world.state.lock().endpoints[node] =
+                Some((runtime.handle().clone(), Arc::clone(&service)));
+            let locks = MountLocks::new(service, MountJournal::default(), world.clock.clone());
+            (runtime, Arc::new(locks))
+        });
+        let script = Self { world, network, nodes, frozen: None };
+        for node in 0..3 {
+            script.hold(node, 10 + node as u64);
+        }
+        script
+    }
+
+    fn step(&self) {
+        self.world.clock.advance(STEP);
+        let running = self.nodes.iter().enumerate().filter(|(at, _)| Some(*at) != self.frozen);
+        let running = running.map(|(_, (runtime, _))| runtime).chain([&self.network]);
+        for _ in 0..4 {
+            running.clone().for_each(|it| it.block_on(tokio::task::yield_now()));
+        }
+    }
+
+    fn wait(&self, seconds: u32) {
+        (0..seconds * 20).for_each(|_| self.step());
+    }
+
+    /// Returns the session if it gets an exclusive lock of the file `name`.
+    fn lock(&self, node: usize, name: u64, blocking: Blocking) -> Option<Arc<Session>> {
+        let (runtime, locks) = &self.nodes[node];
+        let (world, locks) = (Arc::clone(&self.world), Arc::clone(locks));
+        let request = runtime.spawn(async move {
+            let session = locks.session(Some(world.target(node, name))).await.ok()?;
+            let revalidate = || {
+                world.state.lock().revalidations += 1;
+                ready(Ok(()))
+            };
+            let conflict = session.lock(name, Lock::of(Span::WHOLE), blocking, revalidate).await;
+            matches!(conflict, Ok(None)).then_some(session)
+        });
+        let end = self.world.clock.elapsed() + Duration::from_secs(90);
+        while !request.is_finished() && self.world.clock.elapsed() < end {
+            self.step();
+        }
+        request.now_or_never().expect("it ends in time").unwrap()
+    }
+
+    #[track_caller]
+    fn hold(&self, node: usize, name: u64) -> Arc<Session> {
+        self.lock(node, name, Blocking::Wait).unwrap()
+    }
+
+    /// Deletes the register. The other sessions enter the new one before that of `node`.
+    fn reorder(&mut self, node: usize) {
+        self.frozen = Some(node);
+        self.world.state.lock().registers.clear();
+        self.wait(5);
+        self.frozen = None;
+        self.wait(4);
+    }
+}
+
+#[test]
+fn a_lock_revalidates_its_file_unless_this_node_had_it_last() {
+    let script = Script::start();
+    let revalidations = [1, 1, 2, 1].map(|node| {
+        script.world.state.lock().revalidations = 0;
+        script.hold(node, 2).unlock(2, &Lock::of(Span::WHOLE));
+        script.world.state.lock().revalidations
+    });
+    assert_eq!(revalidations, [1, 0, 1, 1]);
+}
+
+#[test]
+fn a_lost_holder_is_outwaited_with_its_requests_and_its_successor_expires_its_cache() {
+    let mut script = Script::start();
+    script.hold(1, 2);
+    script.frozen = Some(1);
+    let lost = script.world.clock.elapsed();
+    script.world.state.lock().cache_expiries = [0; NODES];
+    script.hold(2, 2);
+    assert!(script.world.clock.elapsed() > lost + LEASE + REQUEST_DEADLINE);
+    assert_eq!(script.world.state.lock().cache_expiries[2], 1);
+}
+
+#[test]
+fn a_session_without_a_lease_ends_if_its_register_was_deleted() {
+    let mut script = Script::start();
+    let session = script.hold(1, 2);
+    script.frozen = Some(1);
+    script.wait(12);
+    script.world.state.lock().registers.clear();
+    script.frozen = None;
+    script.wait(2);
+    assert!(session.has_ended());
+}
+
+#[test]
+fn an_arbiter_that_returns_learns_what_another_has_granted() {
+    let mut script = Script::start();
+    script.reorder(0);
+    script.hold(1, 2);
+    // Only the first node enters the next register at once.
+    for node in [1, 2] {
+        let until = script.world.clock.elapsed() + Duration::from_secs(5);
+        script.world.state.lock().denials[node] = Denial { until, ..Denial::default() };
+    }
+    script.reorder(1);
+    assert!(script.lock(0, 2, Blocking::Fail).is_none());
+}
+
+#[test]
+fn a_session_reports_to_a_new_arbiter_only_after_reading_the_register() {
+    let mut script = Script::start();
+    script.reorder(0);
+    let until = script.world.clock.elapsed() + Duration::from_secs(4);
+    script.world.state.lock().denials[0] = Denial { until, ..Denial::default() };
+    script.hold(1, 2);
+    assert!(script.world.clock.elapsed() >= until);
 }

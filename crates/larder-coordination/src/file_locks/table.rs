@@ -297,4 +297,21 @@ mod tests {
         let shadow = [&[0, 1, 2, 3, 4, 5, 6][..], &no_process, &no_process, &[1, 0]].concat();
         assert_eq!(Lock::decode(&mut &shadow[..]), Some(lock.shadow()));
     }
+
+    #[test]
+    fn a_recall_keeps_the_grant_that_it_has_overtaken() {
+        let mut table = FileLockTable::default();
+        table.tokens(1).pending = Some(PendingRequest { ticket: 5, span: Span::WHOLE });
+        assert_eq!(table.recall(1, 4, Duration::ZERO), []);
+        assert_eq!(table.recall(1, 5, Duration::ZERO), [(1, Span::WHOLE)]);
+    }
+
+    #[test]
+    fn a_report_gives_up_unused_tokens_and_the_grants_on_their_way() {
+        let mut table = FileLockTable::default();
+        table.tokens(1).spans.push(Span::WHOLE);
+        table.tokens(1).pending = Some(PendingRequest { ticket: 5, span: Span::WHOLE });
+        assert_eq!(table.report(), []);
+        assert!(!table.has_token(1, Span::WHOLE) && table.tokens(1).pending.is_none());
+    }
 }

@@ -467,4 +467,18 @@ mod tests {
         table.hold_unconfirmed(call);
         assert_eq!(table.report().len(), 1);
     }
+
+    #[test]
+    fn a_grant_that_a_recall_has_overtaken_delegates_nothing() {
+        let mut table = NameTable::default();
+        let claim = Claim { uri: "s3://lake/f".into(), kind: ClaimKind::Update };
+        let arbiter = ArbiterId { node: 1, process: 0 };
+        let session = Session { arbiter, id: crate::names::messages::SessionId(1) };
+        table.begin_session(session, table.generation());
+        let call = table.begin("update", vec![claim.clone()], ClaimOrder::Last);
+        let request = table.ask(call, session, None);
+        assert_eq!(table.recall(request.ticket), request.claims);
+        assert!(table.hold_granted(call, session, vec![claim.directory().into()], Duration::ZERO));
+        assert!(!table.is_delegated(&claim));
+    }
 }
