@@ -18,6 +18,7 @@
 //! | `write_back/` | the order in which queued files reach the store |
 //! | `failure_points/` | a crash or an error at each write and each request in turn |
 //! | `scripts` | races and sequences that are written out |
+//! | `outcomes` | written-out cases of the queue and of recovery |
 //! | `ledger` | which writes the store must have |
 //! | `schedule` | the order of concurrent store requests |
 //! | `kernel`, `kernel_caches`, `kernel_checks` | turns system calls into requests, as Linux does |
@@ -35,6 +36,7 @@ mod kill_switch;
 mod ledger;
 mod lock_host;
 mod model;
+mod outcomes;
 mod peers;
 mod race;
 mod run;
@@ -80,7 +82,7 @@ struct Arguments {
     /// Run a short program for each seed instead, once for each of its failure points.
     #[arg(long)]
     failure_points: bool,
-    /// Run the races and sequences that are written out instead.
+    /// Run the races, sequences and cases that are written out instead.
     #[arg(long)]
     scripts: bool,
     /// Print a failure as it happened, which is faster than shrinking it.
@@ -97,9 +99,11 @@ fn main() -> ExitCode {
         let races = scripts::races().into_iter().map(|(name, race)| (name, try_race(&race)));
         let sequences =
             scripts::sequences().into_iter().map(|(name, sequence)| (name, try_run(&sequence)));
-        let failures = races.chain(sequences).filter_map(|(description, result)| {
-            result.err().map(|report| println!("{description}\n{report}\n"))
-        });
+        let failures = races.chain(sequences).chain(outcomes::run_all()).filter_map(
+            |(description, result)| {
+                result.err().map(|report| println!("{description}\n{report}\n"))
+            },
+        );
         return if failures.count() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if arguments.failure_points {

@@ -15,7 +15,7 @@ use crate::{
     step::{Call, Content, Fault, Fd, Name, Sequence, Settings, Step},
 };
 
-const SETTINGS: Settings = Settings {
+pub(crate) const SETTINGS: Settings = Settings {
     nodes: RACING_NODES,
     freshness: Freshness::MaxAge(Duration::from_secs(60)),
     has_digests: true,

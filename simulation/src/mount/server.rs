@@ -53,6 +53,8 @@ pub(crate) struct Server {
     pub(crate) downtime: Cell<Duration>,
     /// Whether a crash has ended the mount that the kernel knows.
     pub(crate) has_lost_mount: Cell<bool>,
+    /// Where the next process takes the store to be.
+    pub(crate) uri: Cell<&'static str>,
     pub(crate) kill_switch: Arc<KillSwitch>,
     node: NodeIndex,
     store: Arc<Store>,
@@ -105,6 +107,7 @@ impl Server {
             keeps_mount: true.into(),
             downtime: Duration::ZERO.into(),
             has_lost_mount: false.into(),
+            uri: "memory://lake".into(),
             kill_switch: Arc::default(),
             node,
             store: Arc::clone(store),
@@ -333,7 +336,7 @@ impl Server {
         let record = MountRecord {
             bucket: None,
             name: mount_name(),
-            uri: "memory://lake".into(),
+            uri: self.uri.get().into(),
             endpoint: None,
             freshness: self.store.settings.freshness,
             is_freshness_chosen: true,

@@ -121,3 +121,13 @@ fn a_restart_keeps_what_a_draft_may_replace_and_doubts_its_last_upload() {
         assert_eq!(restored.is_in_doubt(), target.is_in_doubt() || target.attempt().is_some());
     });
 }
+
+#[test]
+fn a_draft_that_was_late_or_is_relied_on_replaces_only_its_base() {
+    for_each_transition(|before, event, after| {
+        let is_late_save = before.is_late() && matches!(event, On::Saved(_));
+        if is_late_save || matches!(event, On::BuiltOn) {
+            assert!(!(after.may_replace() && after.began_empty()), "{before:?} {event:?}");
+        }
+    });
+}
