@@ -84,6 +84,8 @@ fn a_barrier_reports_a_loss_once_even_after_a_restart() {
         mount.call(call).expect("the disk has room");
     }
     mount.crash();
+    mount.cluster.wait(RETRY_TIME);
+    assert_eq!(mount.kept(), [NEW.bytes()]);
     mount.crash();
     assert!(mount.sync().is_err());
     mount.crash();
