@@ -22,7 +22,7 @@ const OLD: Content = Content::new(20, 1);
 const NEW: Content = Content::new(20, 2);
 const OTHER: Content = Content::new(20, 3);
 
-/// A lone node, whose crashes lose the mount.
+/// The first node's mount, which a crash loses.
 struct Mount {
     kernel: Kernel,
     cluster: Cluster,
@@ -43,6 +43,7 @@ pub(crate) fn run_all() -> impl Iterator<Item = (&'static str, Checked)> {
         a_recovered_file_stays_out_of_another_store,
         a_recovered_file_is_kept_if_the_store_has_other_bytes,
         a_late_upload_brings_no_removed_file_back,
+        a_late_upload_replaces_no_other_file_of_equal_content,
     ];
     cases.into_iter().map(|(name, case)| (name, catch_unwind(case).map_err(|_| "panic".into())))
 }
@@ -133,17 +134,28 @@ fn a_late_upload_brings_no_removed_file_back() {
     assert_eq!(mount.kept(), [NEW.bytes()]);
 }
 
+fn a_late_upload_replaces_no_other_file_of_equal_content() {
+    // Only the mounts of a cluster give their files an identity.
+    let mut mount = Mount::start(SETTINGS);
+    mount.write("new", OFlags::CREATE, OLD).expect("the store works");
+    mount.overwrite_in_outage("new");
+    mount.cluster.store.set("new", Some(OLD.bytes()));
+    mount.cluster.wait(RETRY_TIME);
+    assert!(mount.stores("new", Some(OLD)));
+    assert_eq!(mount.kept(), [NEW.bytes()]);
+}
+
 impl Mount {
     fn with_write_through() -> Self {
-        Self::start(SETTINGS)
+        Self::start(Settings { nodes: 1, ..SETTINGS })
     }
 
     fn with_write_back() -> Self {
-        Self::start(SETTINGS.with_write_back())
+        Self::start(Settings { nodes: 1, ..SETTINGS.with_write_back() })
     }
 
     fn start(settings: Settings) -> Self {
-        let cluster = Cluster::start(Settings { nodes: 1, ..settings });
+        let cluster = Cluster::start(settings);
         cluster.nodes[0].keeps_mount.set(false);
         for name in ["a", "b"] {
             cluster.store.set(name, Some(OLD.bytes()));
