@@ -88,11 +88,11 @@ impl Draft {
         let kind =
             if length < state.stat.length { EditKind::Other } else { EditKind::Extend(length) };
         let Some(staged) = self.prepare_write(state, kind, changed)? else { return Ok(None) };
-        if kind == EditKind::Other {
-            // A shorter file may need another upload.
+        if !state.streaming.truncate(length) {
+            // Another upload must send all the parts again.
             staged.check_not_dropped(&(0..length))?;
+            state.streaming.restart(length);
         }
-        state.streaming.resize(length);
         staged.set_length(length)?;
         state.bytes.made += 1;
         state.record_truncation(length);

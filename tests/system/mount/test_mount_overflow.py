@@ -57,6 +57,14 @@ def test_it_may_be_preallocated_synced_and_patched(lake, data):
 
 
 @FULL
+def test_what_it_has_preallocated_and_not_written_may_be_cut_off(lake, data):
+    with open(lake.path, "wb", 0) as file:
+        os.posix_fallocate(file.fileno(), 0, 2 * len(data))
+        file.write(data), file.truncate()
+    assert zlib.crc32(lake.stored()["file"]) == zlib.crc32(data)
+
+
+@FULL
 def test_it_may_be_appended_to_and_removed_while_it_is_open(lake, data):
     lake.put("log", data)
     with open(lake.path.with_name("log"), "ab", 0) as file:

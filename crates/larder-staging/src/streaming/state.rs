@@ -51,15 +51,14 @@ impl Streaming {
         }
     }
 
-    /// Records that the file is about to be resized to `length`.
-    pub(crate) fn resize(&mut self, length: u64) {
-        if self.parts.as_ref().is_some_and(|parts| !parts.table.lock().truncate(length)) {
-            self.restart(length);
-        }
+    /// Records that the file is about to be resized to `length`. Returns `false`, and changes
+    /// nothing, if the upload has a part that ends beyond that.
+    pub(crate) fn truncate(&self, length: u64) -> bool {
+        self.parts.as_ref().is_none_or(|parts| parts.table.lock().truncate(length))
     }
 
     /// Aborts the upload. The next write to the file, which has `length` bytes, begins another.
-    pub(super) fn restart(&mut self, length: u64) {
+    pub(crate) fn restart(&mut self, length: u64) {
         let Some(parts) = &self.parts else { return };
         let table = parts.table.lock().restart(length);
         (self.parts, self.upload) = (Some(SharedParts::new(table)), None);
