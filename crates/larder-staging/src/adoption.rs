@@ -406,7 +406,7 @@ impl Staging {
     }
 
     /// Returns the stand-in for data that is gone. Reading it fails.
-    fn lost_file(&self) -> Result<Arc<StagedFile>> {
+    pub(crate) fn lost_file(&self) -> Result<Arc<StagedFile>> {
         if let Some(lost) = self.lost.get() {
             return Ok(Arc::clone(lost));
         }

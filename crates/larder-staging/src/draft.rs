@@ -403,6 +403,12 @@ impl Draft {
         }
         state.phase.apply(Event::Retire);
         state.remove_staged();
+        // The kernel may keep the inode for long, and an open file keeps its disk space.
+        if state.phase.is_abandoned()
+            && let Ok(lost) = self.staging.lost_file()
+        {
+            state.source = DataSource::Staged(lost);
+        }
         let version = state.target.stored().filter(|_| state.phase.is_linked()).cloned();
         Some(version.map(|status| (state.path.clone(), status)))
     }

@@ -4,6 +4,7 @@
 import errno
 import os
 import random
+import shutil
 import subprocess
 import sys
 import zlib
@@ -97,6 +98,16 @@ def test_its_dropped_bytes_are_neither_read_nor_changed(lake, data):
             with pytest.raises(OSError, match=NO_SPACE):
                 call()
     assert lake.stored() == {"file": b"old"} and lake.path.read_bytes() == b"old"
+
+
+@FULL
+def test_its_failure_frees_the_disk(lake, data):
+    with open(lake.path.with_name("next"), "wb", 0) as file:
+        file.write(data)
+        for call in [lambda: os.pwrite(file.fileno(), b"x", 20 * MIB), file.close]:
+            with pytest.raises(OSError, match=NO_SPACE):
+                call()
+    until(lambda: shutil.disk_usage(lake.larder.state).free > DISK_SIZE / 2)
 
 
 @FULL
