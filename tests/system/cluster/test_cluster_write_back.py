@@ -99,6 +99,16 @@ def test_every_front_end_of_another_node_sees_a_queued_file(pair, tmp_path):
         assert view(key) == key
 
 
+def test_a_barrier_fails_for_an_upload_of_another_node_that_is_slow_to_fail(pair):
+    name = pair.new_directory()
+    pair.queue(f"{name}/f", "text")
+    pair.refuse(f"{name}/f")
+    # Longer than the writer may take to answer one message.
+    pair.proxy.delay(delay_ms=1500)
+    assert pair.reader.cli("flush", f"/lake/{name}", check=False).returncode == 6
+    pair.proxy.delay(delay_ms=0)
+
+
 def test_a_queued_overwrite_replaces_what_another_kernel_has_cached(pair, stored):
     name = pair.new_directory()
     (pair.here / name / "f").write_text("old")

@@ -122,10 +122,11 @@ impl UnsavedExchange {
     async fn pass_on(self: &Arc<Self>, holder: u64, barrier: &PeerBarrier) -> Result<()> {
         let select = || self.table.read().under_barrier(&barrier.uri).remove(&holder);
         let deadline = self.members.now() + RECALL_WAIT_MAX;
+        let id = self.next_revision();
         while let Some(directories) = select() {
             let first = directories.iter().find(|it| *it != ANYWHERE).cloned();
             let heard = self.table.read().last_heard(holder);
-            let recall = Recall { directories, awaited: Awaited::Barrier(barrier.clone()) };
+            let recall = Recall { id, directories, awaited: Awaited::Barrier(barrier.clone()) };
             match self.send_recall(holder, recall).await? {
                 RecallOutcome::Stored => break,
                 RecallOutcome::Silent if self.drop_former_members().contains(&holder) => continue,

@@ -24,6 +24,7 @@ use tokio::runtime;
 use super::{
     messages::{DraftQuery, DraftRead, DraftReport, Revision, UnsavedMessage},
     own::OwnDirectories,
+    paused_recalls::PausedRecalls,
     table::{LIST_TTL, ListTable},
 };
 use crate::{
@@ -67,6 +68,7 @@ pub struct UnsavedExchange {
     pub(super) route: OnceLock<Arc<dyn PeerBarriers>>,
     pub(super) own: Mutex<OwnDirectories>,
     pub(super) table: RwLock<ListTable>,
+    pub(super) paused_recalls: PausedRecalls,
     pub(super) searches: Mutex<TokenBucket>,
     /// The revision that precedes all lists of this process.
     pub(super) first_revision: Revision,
@@ -92,6 +94,7 @@ impl UnsavedExchange {
             route: OnceLock::new(),
             own: Mutex::default(),
             table: RwLock::new(ListTable::new(members.environment.host.node(), process)),
+            paused_recalls: PausedRecalls::default(),
             searches: Mutex::new(TokenBucket::new(SEARCH_RATE, members.now())),
             first_revision: Revision { process, number: 0 },
             revisions: AtomicU64::default(),

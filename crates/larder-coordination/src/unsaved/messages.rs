@@ -55,7 +55,7 @@ pub(super) enum ListKind {
 }
 
 /// A count that one process keeps.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Revision {
     pub(super) process: u64,
     pub(super) number: u64,
@@ -83,6 +83,8 @@ pub(super) struct ListsReply {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Recall {
+    /// The same in each repeat of the message.
+    pub(super) id: Revision,
     /// The listed directories in which the holder must stop queuing.
     pub(super) directories: BTreeSet<String>,
     pub(super) awaited: Awaited,

@@ -14,6 +14,7 @@
 //! | `drafts` | asks a holder about its open files |
 //! | `queues` | lets this node queue changes, and recalls those of the others |
 //! | `barriers` | takes barriers to the holders |
+//! | `paused_recalls` | the waits of the recalls that are about to be repeated |
 //! | `table` | the lists of the other nodes, and when they expire; no I/O |
 //! | `own` | the directories that this node lists; no I/O |
 //! | `messages` | the protocol |
@@ -24,6 +25,7 @@ mod drafts;
 mod exchange;
 mod messages;
 mod own;
+mod paused_recalls;
 mod queues;
 mod table;
 

@@ -84,10 +84,11 @@ impl UnsavedExchange {
         let is_name = matches!(scope, UploadScope::Name(_) | UploadScope::Parents(_));
         let select = || self.table.read().queues_at(&uri, reach, self.members.now());
         let deadline = self.members.now() + RECALL_WAIT_MAX;
+        let id = self.next_revision();
         let recall_from = async |holder: u64| {
             while let Some(directories) = select().remove(&holder) {
                 let awaited = if is_name { Awaited::Name(uri.clone()) } else { Awaited::Entries };
-                let recall = Recall { directories, awaited };
+                let recall = Recall { id, directories, awaited };
                 if self.send_recall(holder, recall).await? == RecallOutcome::Stored {
                     break;
                 }
@@ -124,19 +125,24 @@ impl UnsavedExchange {
     }
 
     pub(super) async fn answer_recall(self: &Arc<Self>, recall: Recall) -> RecallReply {
-        let Recall { mut directories, awaited } = recall;
+        let Recall { id, mut directories, awaited } = recall;
         let Some(filesystem) = self.filesystem() else { return RecallReply::Pending };
         directories.iter().for_each(|uri| self.suspend(uri));
-        let uploads = async {
-            match awaited {
-                Awaited::Entries => {
-                    try_join_all(directories.iter().map(|uri| self.wait_for(uri))).await.map(drop)
+        let mut uploads = self.paused_recalls.take(id).unwrap_or_else(|| {
+            let this = Arc::clone(self);
+            let directories = directories.clone();
+            Box::pin(async move {
+                match awaited {
+                    Awaited::Entries => {
+                        let waits = directories.iter().map(|uri| this.wait_for(uri));
+                        try_join_all(waits).await.map(drop)
+                    }
+                    Awaited::Name(uri) => this.wait_for(&uri).await,
+                    Awaited::Barrier(barrier) => filesystem.flush_for_peer(barrier).await,
                 }
-                Awaited::Name(uri) => self.wait_for(&uri).await,
-                Awaited::Barrier(barrier) => filesystem.flush_for_peer(barrier).await,
-            }
-        };
-        match self.members.environment.clock.timeout(REPLY_WAIT_MAX, uploads).await {
+            })
+        });
+        match self.members.environment.clock.timeout(REPLY_WAIT_MAX, &mut uploads).await {
             Some(Ok(())) => {
                 directories.retain(|uri| self.own.lock().close_if_drained(uri, self.members.now()));
                 RecallReply::Stored(match directories.is_empty() {
@@ -146,12 +152,17 @@ impl UnsavedExchange {
             }
             Some(Err(error)) if error.is_marked_permanent() => RecallReply::Lost(error.to_string()),
             Some(Err(error)) => RecallReply::Failed(error.to_string()),
-            None => RecallReply::Pending,
+            None => {
+                self.paused_recalls.keep(id, uploads, self.members.now());
+                self.start_delivery(&runtime::Handle::current());
+                RecallReply::Pending
+            }
         }
     }
 
     /// Closes the unused directories, and drains those whose delegation has been recalled.
     pub(super) fn sweep_queues(self: &Arc<Self>) {
+        self.paused_recalls.drop_abandoned(self.members.now());
         let recalled = self.own.lock().sweep(self.members.now());
         for uri in recalled {
             TaskKind::Upload.spawn(Arc::clone(self).drain(uri));
