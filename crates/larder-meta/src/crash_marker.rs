@@ -2,9 +2,10 @@
 //! Leaves a marker file for the next start when LMDB crashes the process.
 //!
 //! LMDB trusts its data file. A flipped bit in a page can make LMDB access an invalid address,
-//! which kills the process with a signal. The same crash would recur after every restart. The
-//! signal handler cannot recover from the fault, but it creates the corruption marker next to the
-//! data file. The next start sees the marker and begins with an empty store.
+//! or overrun a buffer on the heap. Either kills the process with a signal, and would do so again
+//! after every restart. The signal handler cannot recover from the fault, but it creates the
+//! corruption marker next to the data file. The next start sees the marker and begins with an empty
+//! store.
 
 use std::{
     ffi::{CString, c_char, c_int, c_void},
@@ -29,6 +30,7 @@ thread_local! {
 
 static SEGV_HANDLER: ChainedHandler = ChainedHandler::new(libc::SIGSEGV);
 static BUS_HANDLER: ChainedHandler = ChainedHandler::new(libc::SIGBUS);
+static ABORT_HANDLER: ChainedHandler = ChainedHandler::new(libc::SIGABRT);
 
 /// The path of the marker file that flags the data file as corrupt.
 #[derive(Debug)]
@@ -47,7 +49,7 @@ impl CrashMarker {
         static HANDLERS_INSTALLED: OnceLock<()> = OnceLock::new();
         HANDLERS_INSTALLED.get_or_init(|| {
             // Ignore a failure to install a handler: a crash then just leaves no marker file.
-            for handler in [&SEGV_HANDLER, &BUS_HANDLER] {
+            for handler in [&SEGV_HANDLER, &BUS_HANDLER, &ABORT_HANDLER] {
                 // SAFETY: the handler only reads a thread-local atomic, calls open(2) and close(2),
                 // and forwards the signal.
                 #[expect(
@@ -97,6 +99,15 @@ extern "C" fn on_fault(signal: c_int, info: *mut libc::siginfo_t, context: *mut 
             }
         }
     }
-    let handler = if signal == libc::SIGBUS { &BUS_HANDLER } else { &SEGV_HANDLER };
-    handler.forward(info, context);
+    match signal {
+        libc::SIGSEGV => SEGV_HANDLER.forward(info, context),
+        libc::SIGBUS => BUS_HANDLER.forward(info, context),
+        _ => {
+            ABORT_HANDLER.forward(info, context);
+            // No instruction repeats this signal if another process has sent it.
+            // SAFETY: raise(3) is async-signal-safe, and has no preconditions.
+            #[expect(unsafe_code, reason = "only async-signal-safe calls are allowed here")]
+            let _ = unsafe { libc::raise(signal) };
+        }
+    }
 }

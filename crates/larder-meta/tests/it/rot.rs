@@ -22,6 +22,7 @@ const STATUSES: u64 = 3_000;
 const FLIPS: u64 = 8;
 const SIGSEGV: i32 = 11;
 const SIGBUS: i32 = 7;
+const SIGABRT: i32 = 6;
 
 /// The child process that uses the corrupt file, not a test. Does nothing unless `DIRECTORY` is
 /// set.
@@ -68,7 +69,7 @@ fn bit_flips_are_never_served_and_crash_at_most_once() {
             file.write_all_at(&[bytes[at as usize] ^ 1 << bit], at).expect("written");
         }
         let first = use_in_a_child(damaged.path());
-        if let Some(SIGSEGV | SIGBUS) = first.signal() {
+        if let Some(SIGSEGV | SIGBUS | SIGABRT) = first.signal() {
             crashes += 1;
             assert!(damaged.path().join("condemned").exists(), "seed {seed}: {first}");
             let second = use_in_a_child(damaged.path());
