@@ -192,3 +192,16 @@ def test_two_nodes_merge_their_changes(origin, bucket, make_cluster):
     assert content[len(DATA):] in (b"onetwo", b"twoone")
     assert digest(content[:len(DATA)]) == digest(patched(patched(DATA, 7, b"first"), 100, b"second"))
     assert digest(one.read_bytes()) == digest(other.read_bytes()) == digest(content)
+
+
+def test_a_write_to_a_range_of_a_lost_version_fails_in_a_cluster_too(origin, bucket, make_cluster):
+    origin.s3.put_object(Bucket=bucket, Key="file", Body=DATA)
+    path = make_cluster(2, mounted=True, writable=["lake"]).nodes[0].fuse / "lake/file"
+    script = "import os, sys; f = os.open(sys.argv[1], os.O_RDWR); os.pwrite(f, b'a', 0); print(flush=True); input(); os.pwrite(f, b'b', 1 << 25)"
+    with subprocess.Popen([sys.executable, "-c", script, path], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as writer:
+        assert writer.stdout.readline() == b"\n"
+        origin.s3.delete_object(Bucket=bucket, Key="file")
+        try:
+            assert b"Stale file handle" in writer.communicate(b"\n", WAIT_S)[1]
+        finally:
+            writer.kill()

@@ -152,14 +152,24 @@ impl Vfs {
     }
 
     /// Retries `change` on the blocking pool until it is applied, fails or is cancelled.
+    ///
+    /// It may need bytes of the stored version, which another node may have replaced by then. A
+    /// claim keeps that from happening again.
     async fn change(
         &self,
         draft: &Arc<Draft>,
         kind: ChangeKind,
         change: impl Fn(&Draft, SystemTime) -> Result<Option<()>> + Send + Sync + 'static,
     ) -> Result<()> {
+        let (length, least) = match kind {
+            ChangeKind::Append => (None, Succession::Overwritten),
+            ChangeKind::Edit => (None, Succession::Edited),
+            ChangeKind::Resize(length) => (Some(length), Succession::Edited),
+        };
         let change = Arc::new(change);
         let cancellation = current_cancellation();
+        let mut retries = if self.coordinator.follows_edits() { STAGE_RETRIES_MAX } else { 0 };
+        let mut claim = None;
         loop {
             let changed = Arc::clone(draft);
             let now = self.context.now();
@@ -168,28 +178,16 @@ impl Vfs {
             if unblock(move || guard.run(|| change(&changed, now))).await??.is_some() {
                 return Ok(());
             }
-            Box::pin(self.stage(draft, kind)).await?;
-        }
-    }
-
-    /// Waits until `draft` can be changed. It may need bytes of the stored version, which
-    /// another node may have replaced by then. A claim keeps that from happening again.
-    async fn stage(&self, draft: &Arc<Draft>, kind: ChangeKind) -> Result<()> {
-        let (length, least) = match kind {
-            ChangeKind::Append => (None, Succession::Overwritten),
-            ChangeKind::Edit => (None, Succession::Edited),
-            ChangeKind::Resize(length) => (Some(length), Succession::Edited),
-        };
-        let cancellation = current_cancellation();
-        let mut staged = draft.ready(length, &cancellation).await;
-        for _ in 0..STAGE_RETRIES_MAX {
-            if self.coordinator.follows_edits() && staged.as_ref().is_err_and(is_outdated) {
-                let _claim = self.coordinator.claim(Change::Update(&draft.path())).await;
-                _ = self.versions.follow(draft.number, least).await;
-                staged = draft.ready(length, &cancellation).await;
+            let ready = Box::pin(draft.ready(length, &cancellation)).await;
+            drop(claim.take());
+            if retries == 0 || !ready.as_ref().is_err_and(is_outdated) {
+                ready?;
+                continue;
             }
+            retries -= 1;
+            claim = Some(self.coordinator.claim(Change::Update(&draft.path())).await);
+            _ = Box::pin(self.versions.follow(draft.number, least)).await;
         }
-        staged
     }
 
     fn is_shared_append(&self, args: WriteArgs) -> bool {
