@@ -20,6 +20,10 @@ for directory in /var/lib/larder /var/cache/larder; do
 done
 [ -e /etc/larder/larder.toml ] || install -D -m 644 /usr/share/larder/larder.toml /etc/larder/larder.toml
 [ -e /etc/larder/environment ] || install -m 600 /dev/null /etc/larder/environment
+# Otherwise the nightly updatedb lists every mounted store, which bills for that.
+[ ! -f /etc/updatedb.conf ] ||
+    sed -i --follow-symlinks -E '/fuse\.larder/I!s/^([[:space:]]*PRUNEFS[[:space:]]*=[[:space:]]*")/\1fuse.larder /' /etc/updatedb.conf ||
+    echo "larder: add fuse.larder to PRUNEFS in /etc/updatedb.conf" >&2
 for file in /etc/systemd/system/larder.service /usr/local/bin/larder; do
     [ ! -f "$file" ] || echo "larder: $file shadows the packaged file; remove it" >&2
 done

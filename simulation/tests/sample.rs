@@ -49,8 +49,8 @@ mod costs {
 
     #[test]
     fn teams_in_a_full_cache_keep_their_bounds() {
-        for first in ["0", "6"] {
-            let output = simulate(&["--cache", "2", "--first", first, "--count", "2"]);
+        for seed in ["0", "1", "6", "7", "21"] {
+            let output = simulate(&["--cache", "2", "--first", seed, "--count", "1"]);
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
         }
     }

@@ -23,9 +23,18 @@ const HADOOP_FILE: &str = "larder-site.xml";
 const CREDENTIALS_FILE: &str = "larder-credentials";
 /// Stands for a hidden secret, so that the store refuses the mount until it is replaced.
 const PLACEHOLDER: &str = "REPLACE_ME";
-/// Any writer may have chosen these write types, whatever the properties say.
-const UNPERSISTED: &str = "files that were written with MUST_CACHE or ASYNC_THROUGH may be only in \
-                           Alluxio; run `alluxio fs persist /` before you stop it";
+/// What only Alluxio's workers or its journal may hold. Any user may have caused it, whatever the
+/// properties say.
+const LEFT_BEHIND: [&str; 4] = [
+    "files that were written with MUST_CACHE or ASYNC_THROUGH may be only in Alluxio; run `alluxio \
+     fs persist /` before you stop it",
+    "the modes, owners and ACLs of files in object stores stay in Alluxio, so private files become \
+     readable; protect them with keys or chmod before you let other users in",
+    "empty directories, pins, the settings of pathConf, and the content types and tags of S3 \
+     uploads stay in Alluxio too",
+    "a TTL with the action delete also removes files that Larder has rewritten; run `alluxio fs \
+     unsetTtl` on such paths first",
+];
 /// Encodes everything that is special in a URI, in XML or in Hadoop's lists and variables.
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b':').remove(b'@').remove(b'.').remove(b'-').remove(b'_');
@@ -107,7 +116,7 @@ pub fn import(
             Vec::new()
         }
     };
-    import.report.warnings.push(UNPERSISTED.to_owned());
+    import.report.warnings.extend(LEFT_BEHIND.map(str::to_owned));
     mounts::add_root(&site, &mut entries)?;
     let mounts = mounts::translate(&site, &entries, validate)?;
     let caches = caches::translate(&site, &mut import.report.warnings)?;

@@ -14,7 +14,11 @@ use larder_core::{
 };
 use rustix::io::Errno;
 
-use crate::{buffer::Buffer, nowait, page_run::PageRun};
+use crate::{
+    buffer::Buffer,
+    nowait,
+    page_run::{PageRun, slice_length},
+};
 
 /// The result of verifying part of an extent.
 #[derive(Debug)]
@@ -27,6 +31,42 @@ pub(crate) enum VerifyResult {
 
 /// Distance in bytes between page cache residency probes.
 const PROBE_STRIDE: usize = 128 << 10;
+/// Bytes that are read and verified at a time, so that they are still in the CPU cache.
+const VERIFY_STEP: u64 = 256 << 10;
+/// The largest disk block size, to which direct I/O is aligned.
+const ALIGNMENT: usize = 4096;
+
+/// Verifies the complete pages `pages` of an extent. Returns `None` unless they are in the kernel's
+/// page cache, so it does not wait for the disk.
+pub(crate) fn verify_in_memory(extent: &Extent, pages: ByteRange) -> Option<VerifyResult> {
+    verify_by(extent, pages, |offset, length, buffer| {
+        nowait::fill(&extent.file, offset, &mut buffer[..length]).then_some(length)
+    })
+}
+
+/// Verifies the complete pages `pages` of an extent, up to the first step with a corrupt one.
+///
+/// `read` gets an offset in the local file, a length, and a buffer of whole, aligned blocks. It
+/// returns the number of bytes read, or `None` to end the verification without a result.
+pub(crate) fn verify_by(
+    extent: &Extent,
+    pages: ByteRange,
+    read: impl Fn(u64, usize, &mut [u8]) -> Option<usize>,
+) -> Option<VerifyResult> {
+    let mut buffer = vec![0; VERIFY_STEP.min(pages.length()) as usize + 2 * ALIGNMENT];
+    let aligned = buffer.as_ptr().align_offset(ALIGNMENT);
+    for start in (pages.start..pages.end).step_by(VERIFY_STEP as usize) {
+        let step = ByteRange::new(start, pages.end.min(start + VERIFY_STEP));
+        let length = slice_length(step);
+        let bytes = &mut buffer[aligned..][..length.next_multiple_of(ALIGNMENT)];
+        let filled = read(extent.offset + (start - extent.range.start), length, bytes)?;
+        if let bad @ VerifyResult::Bad(_) = PageRun::of(extent, None).verify(step, &bytes[..filled])
+        {
+            return Some(bad);
+        }
+    }
+    Some(VerifyResult::Good)
+}
 
 /// Estimates whether `part` of an extent is in the kernel's page cache, by probing a few offsets.
 pub(crate) fn is_in_page_cache(extent: &Extent, part: ByteRange) -> bool {

@@ -93,7 +93,10 @@ impl Namespace {
         if !request.now && request.max > 1 {
             self.worker.record_listing(&request);
         }
-        access.record_result(self.filtered_page(caller, request).await)
+        let max = request.max as usize;
+        let mut reply = access.record_result(self.filtered_page(caller, request).await)?;
+        truncate(&mut reply.page, max);
+        Ok(reply)
     }
 
     /// Returns the byte range of one part of a multipart object; `None` if the store does not
@@ -142,6 +145,19 @@ impl Namespace {
         Err(Error::denied(
             "too many entries of this listing are hidden from this key; list a longer prefix",
         ))
+    }
+}
+
+/// Leaves the names beyond `max` to the next page. A cached page grows with the files that are
+/// written through Larder.
+fn truncate(page: &mut Arc<ListPage>, max: usize) {
+    while page.entries.len() + page.prefixes.len() > max.max(1) {
+        let page = Arc::make_mut(page);
+        match page.prefixes.last().map(String::as_str) == page.last() {
+            true => _ = page.prefixes.pop(),
+            false => _ = page.entries.pop(),
+        }
+        page.next = token_after(page);
     }
 }
 

@@ -24,6 +24,20 @@ pub(crate) fn read(file: &File, slices: &mut [IoSliceMut<'_>], at: u64) -> Resul
     read
 }
 
+/// Fills `bytes` from the page cache; returns `false` if that is not possible.
+pub(crate) fn fill(file: &File, offset: u64, bytes: &mut [u8]) -> bool {
+    let mut filled = 0;
+    while filled < bytes.len() {
+        match read(file, &mut [IoSliceMut::new(&mut bytes[filled..])], offset + filled as u64) {
+            Ok(0) => return false,
+            Ok(count) => filled += count,
+            Err(Errno::INTR) => {}
+            Err(_) => return false,
+        }
+    }
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write;

@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use larder_core::request::{Phase, WaitAccount, note_account};
+use larder_core::{
+    Payer,
+    request::{Phase, WaitAccount, note_account, note_payer},
+};
 use larder_protocol::wire::message::{CacheOutcome, ReadObserver};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -75,16 +78,35 @@ enum Requester<'a> {
     Node,
 }
 
+impl<'a> Requester<'a> {
+    fn of(caller: &'a Caller) -> Self {
+        match &caller.principal {
+            _ if caller.front_end == FrontEndKind::Node => Self::Node,
+            Principal::Anonymous => Self::Key("-"),
+            Principal::Key(id) => Self::Key(id),
+            Principal::Restricted(_, holder) => Self::Key(holder.name()),
+            Principal::User(uid) => Self::User(*uid),
+        }
+    }
+
+    fn name(self) -> Option<String> {
+        match self {
+            Self::Key(name) => Some(name.to_owned()),
+            Self::User(uid) => Some(format!("uid:{uid}")),
+            Self::Node => None,
+        }
+    }
+}
+
+/// Has `caller` pay for the store requests of the current request, which is not counted as a read.
+pub(crate) fn charge_to(caller: &Caller) {
+    note_payer(|| Requester::of(caller).name().as_deref().map(Payer::new));
+}
+
 impl UsageTracker {
     /// Returns the account to which a caller's accesses to a file are counted.
     pub fn account(&self, caller: &Caller, mount: &str, key: &str) -> Arc<UsageAccount> {
-        let requester = match &caller.principal {
-            _ if caller.front_end == FrontEndKind::Node => Requester::Node,
-            Principal::Anonymous => Requester::Key("-"),
-            Principal::Key(id) => Requester::Key(id),
-            Principal::Restricted(_, holder) => Requester::Key(holder.name()),
-            Principal::User(uid) => Requester::User(*uid),
-        };
+        let requester = Requester::of(caller);
         let account = self
             .find(mount, prefix_of(key), requester, caller.address, ACCOUNTS_MAX)
             .or_else(|| self.find(mount, "", requester, caller.address, 2 * ACCOUNTS_MAX))
@@ -110,15 +132,10 @@ impl UsageTracker {
                 return known.cloned();
             }
         }
-        let key = match requester {
-            Requester::Key(name) => Some(name.to_owned()),
-            Requester::User(uid) => Some(format!("uid:{uid}")),
-            Requester::Node => None,
-        };
         let new = UsageAccount {
             mount: mount.into(),
             prefix: prefix.into(),
-            key,
+            key: requester.name(),
             address,
             counts: Mutex::default(),
         };
@@ -156,6 +173,10 @@ impl ReadObserver for UsageAccount {
 impl WaitAccount for UsageAccount {
     fn add_wait(&self, phase: Phase, time: Duration) {
         self.counts.lock().waited[phase as usize] += time;
+    }
+
+    fn payer(&self) -> Option<Payer> {
+        self.key.as_deref().map(Payer::new)
     }
 }
 

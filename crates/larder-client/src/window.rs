@@ -44,11 +44,20 @@ const WINDOW: u64 = EXTENT_PAGES as u64 * PAGE_SIZE;
 const PART: u64 = WINDOW / 64;
 /// Windows use at most 1/`SHARE` of the memory budget. A window for 4 MiB of data takes 8 KiB.
 const SHARE: u64 = 32;
+/// A file up to this length gets no window from a read of all of it.
+const SHORT_FILE_MAX: u64 = 256 << 10;
 
 /// Returns the window size for a file of `length` bytes. For a small file (at most two pages) this
 /// is one page, because its pages are not stored contiguously.
 pub(crate) fn size(length: u64) -> u64 {
     if length <= SMALL_FILE_MAX { PAGE_SIZE } else { WINDOW }
+}
+
+/// Returns whether `part` is all of a single-page extent or of a short file. That is unlikely to be
+/// read in smaller parts later, and mapping it costs more than reading it.
+pub(crate) fn is_needless(content: FileContent, extent: &Extent, part: ByteRange) -> bool {
+    let is_short_file = part.length() == content.length && content.length <= SHORT_FILE_MAX;
+    part == extent.range && (part.length() <= PAGE_SIZE || is_short_file)
 }
 
 /// Identifies a window by content and index.
@@ -162,10 +171,10 @@ impl WindowCache {
     ) -> Option<Arc<ExtentWindow>> {
         let range = extent.range;
         let window = range.start / size(content.length);
-        // Do not cache a single-page extent that is read in full: it is unlikely to be read in
-        // smaller parts later.
-        let is_page = part == range && range.length() <= PAGE_SIZE;
-        if range.is_empty() || (range.end - 1) / size(content.length) != window || is_page {
+        if range.is_empty()
+            || (range.end - 1) / size(content.length) != window
+            || is_needless(content, extent, part)
+        {
             return None;
         }
         let id = WindowId { content: content.id, window };

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     nodes::Cluster,
-    wire::{LOCKS, VIEW},
+    wire::{LOCKS, SUPPORT, VIEW},
 };
 
 /// Serves the peer routes whose messages other crates define. Calls run on the main runtime.
@@ -28,20 +28,15 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
     /// [`Cluster::fetch_view`].
     fn view(&self, seconds: u32) -> BoxFuture<'_, Result<Bytes>>;
 
+    /// Returns this node's part of a support bundle as JSON.
+    fn support_files(&self) -> BoxFuture<'_, Result<Bytes>>;
+
     /// Returns the reply to a message from [`Cluster::send_upload_message`]. Errors are encoded in
     /// the reply.
     fn upload_message(&self, message: Bytes) -> BoxFuture<'_, Bytes>;
 
     /// Returns the reply to a message from [`Cluster::send_lock_message`].
     fn lock_message(&self, message: Bytes) -> BoxFuture<'_, Bytes>;
-
-    /// Returns the serialized shared mounts of this node's configuration, or an empty text.
-    fn configured_mounts(&self) -> String;
-
-    /// Returns the serialized mounts that this node has adopted from another, if any.
-    ///
-    /// Fails with `Unavailable` if this node depends on others for its mounts and has none.
-    fn adopted_mounts(&self) -> Result<Option<String>>;
 
     /// Returns the JSON answer to a question from [`crate::MountPeers::ask_about_mounts`].
     fn mount_question(&self, question: Bytes) -> BoxFuture<'_, Result<Bytes>>;
@@ -80,6 +75,13 @@ impl Cluster {
     /// Returns whether this node may have peers, but has never reached one.
     pub fn is_isolated(&self) -> bool {
         self.members().isolation().is_some()
+    }
+
+    /// Fetches the part of a support bundle that the node at `address` contributes.
+    ///
+    /// Fails if the node does not respond, or its reply is not a `T`.
+    pub async fn fetch_support_files<T: DeserializeOwned>(&self, address: &str) -> Result<T> {
+        self.send(&self.client, address, SUPPORT, &()).await
     }
 
     /// Fetches the statistics of the node at `address` for the last `seconds` seconds.

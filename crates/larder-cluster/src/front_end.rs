@@ -47,8 +47,8 @@ use crate::{
     timing,
     tls::ClusterTls,
     wire::{
-        ASK, BATCH, BODY_PROOF, HELLO, Hello, JOB_FILES, LOCKS, MOUNT_CHANGE, MOUNTS, MountSource,
-        PIECE, PROOF, PROTOCOL_NUMBER, READERS, REPLICATE, REQUEST_MAX, UPLOADS, VIEW, number_in,
+        ASK, BATCH, BODY_PROOF, HELLO, Hello, JOB_FILES, LOCKS, MOUNT_CHANGE, PIECE, PROOF,
+        PROTOCOL_NUMBER, READERS, REPLICATE, REQUEST_MAX, SUPPORT, UPLOADS, VIEW, number_in,
     },
 };
 
@@ -287,11 +287,11 @@ impl PeerServer {
                     | PIECE
                     | BATCH
                     | ASK
-                    | MOUNTS
                     | MOUNT_CHANGE
                     | JOB_FILES
                     | REPLICATE
                     | VIEW
+                    | SUPPORT
                     | UPLOADS
                     | LOCKS
             )
@@ -320,11 +320,15 @@ impl PeerServer {
                 HELLO => self.hello(&body),
                 PIECE => self.pieces.serve(&body, sendfile).await,
                 BATCH => self.batches.serve(&body, &self.runtime),
-                MOUNTS => self.mounts(&body),
-                MOUNT_CHANGE => self.mount_question(body).await,
+                MOUNT_CHANGE => {
+                    self.reply_of(|routes| async move { routes.mount_question(body).await }).await
+                }
                 JOB_FILES => self.job_files(&body).await,
                 REPLICATE => self.replicate(&body).await,
                 VIEW => self.view(&body).await,
+                SUPPORT => {
+                    self.reply_of(|routes| async move { routes.support_files().await }).await
+                }
                 UPLOADS | LOCKS => self.delegate(path.clone(), body, reply_proof.clone()).await,
                 _ => self.peer_request(&body).await,
             };
@@ -353,20 +357,17 @@ impl PeerServer {
         json_response(&self.nodes.handle_hello(hello))
     }
 
-    fn mounts(&self, body: &[u8]) -> Result<Response<Body>> {
-        let routes = &self.services.delegated;
-        let adopted = match parse(body)? {
-            MountSource::Named => None,
-            MountSource::All => routes.adopted_mounts()?,
-        };
-        json_response(&adopted.unwrap_or_else(|| routes.configured_mounts()))
-    }
-
-    async fn mount_question(&self, question: Bytes) -> Result<Response<Body>> {
-        let routes = Arc::clone(&self.services.delegated);
-        let answer = TaskKind::Request
-            .spawn_on(&self.runtime, async move { routes.mount_question(question).await });
-        Ok(Response::new(Either::Left(Full::from(answer.await.map_err(Error::from_join)??))))
+    /// Runs a delegated route on the main runtime, and returns its JSON.
+    async fn reply_of<F>(
+        &self,
+        route: impl FnOnce(Arc<dyn DelegatedRoutes>) -> F,
+    ) -> Result<Response<Body>>
+    where
+        F: Future<Output = Result<Bytes>> + Send + 'static,
+    {
+        let reply =
+            TaskKind::Request.spawn_on(&self.runtime, route(Arc::clone(&self.services.delegated)));
+        Ok(Response::new(Either::Left(Full::from(reply.await.map_err(Error::from_join)??))))
     }
 
     async fn job_files(&self, body: &[u8]) -> Result<Response<Body>> {
@@ -387,11 +388,8 @@ impl PeerServer {
     }
 
     async fn view(&self, body: &[u8]) -> Result<Response<Body>> {
-        let routes = Arc::clone(&self.services.delegated);
         let seconds = parse(body)?;
-        let view =
-            TaskKind::Request.spawn_on(&self.runtime, async move { routes.view(seconds).await });
-        Ok(Response::new(Either::Left(Full::from(view.await.map_err(Error::from_join)??))))
+        self.reply_of(|routes| async move { routes.view(seconds).await }).await
     }
 
     async fn delegate(

@@ -62,7 +62,7 @@ mod zones;
 pub use delegated::DelegatedRoutes;
 pub use front_end::{LocalServices, PeerFrontEnd};
 pub use key::ClusterKey;
-pub use mounts::{MountPeers, PeerMounts};
+pub use mounts::MountPeers;
 pub use nodes::{Cluster, ClusterSettings};
 pub use roster_file::is_cluster_member;
 pub use weight::weight_of;

@@ -18,8 +18,6 @@ pub(crate) const PIECE: &str = "/v1/piece";
 pub(crate) const BATCH: &str = "/v1/batch";
 /// Route for the other worker operations.
 pub(crate) const ASK: &str = "/v1/ask";
-/// Route for fetching the mount table, used by nodes that configure no mounts.
-pub(crate) const MOUNTS: &str = "/v1/mounts";
 /// Route that asks a node whether it accepts, or has applied, a change to a mount.
 pub(crate) const MOUNT_CHANGE: &str = "/v1/mount-change";
 /// Route for all replicated state.
@@ -28,6 +26,8 @@ pub(crate) const REPLICATE: &str = "/v1/replicate";
 pub(crate) const JOB_FILES: &str = "/v1/job-files";
 /// Route for a node's statistics.
 pub(crate) const VIEW: &str = "/v1/view";
+/// Route for a node's part of a support bundle.
+pub(crate) const SUPPORT: &str = "/v1/support";
 /// Route for the messages of file locks.
 pub(crate) const LOCKS: &str = "/v1/locks";
 /// Route for storing and fetching the parts of multipart uploads started on the node.
@@ -58,15 +58,6 @@ pub(crate) const REQUEST_MAX: usize = 1 << 20;
 /// Returns the value of a header that holds a decimal number.
 pub(crate) fn number_in<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name)?.to_str().ok()?.parse().ok()
-}
-
-/// Which mounts a node requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MountSource {
-    /// Only mounts that the peer configures itself.
-    Named,
-    /// Also mounts that the peer adopted from other nodes.
-    All,
 }
 
 /// A heartbeat with the sender's identity and its view of the cluster. The reply is a `Hello` too.

@@ -8,6 +8,7 @@
 mod admin;
 mod bench;
 mod bodies;
+mod bundle;
 mod client;
 mod feeds;
 mod health;
@@ -28,6 +29,7 @@ pub use bodies::{
     CopyBody, CopyResponse, DatasetBody, DirectoryIdentity, FreeBody, JobBody, JobStateBody,
     LoadLine, PathBody, RetryBody, StatResponse, TransferReport,
 };
+pub use bundle::{BundleLine, SupportFiles};
 pub use client::{ControlClient, ControlError, ControlResponse, JsonLines, socket_path};
 pub use feeds::{FeedKind, FeedReport};
 pub use health::HealthProblem;

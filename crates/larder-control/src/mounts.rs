@@ -16,7 +16,7 @@ pub enum MountOrigin {
     Environment,
     /// A flag of `larder up`.
     Flag,
-    /// The configuration of another node, from which this one adopted the mount.
+    /// The cluster, which has the mount from the configuration of a node.
     Cluster,
     /// `larder mount add`.
     Command,
@@ -39,8 +39,8 @@ pub struct MountListing {
     pub shared: bool,
     /// The settings that were given explicitly, other than the name and the URI.
     pub settings: BTreeMap<String, Value>,
-    /// Whether this definition hides one that `larder mount add` made.
-    pub overrides_command: bool,
+    /// Whether this node's configuration and the cluster disagree about the mount.
+    pub overrides_cluster: bool,
     /// Why the mount's latest definition is not in effect on this node.
     pub problem: Option<String>,
 }

@@ -28,7 +28,10 @@ use larder_core::{
 };
 use larder_staging::mount_journal::{MountJournal, RecordKind};
 use parking_lot::Mutex;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    task::JoinHandle,
+};
 
 const NODES: usize = 4;
 const STEP: Duration = Duration::from_millis(50);
@@ -534,7 +537,8 @@ impl Script {
             state: Mutex::new(State { calm_until: NEVER, ..State::default() }),
         });
         let nodes = std::array::from_fn(|node| {
-            let (runtime, service) = (runtime(), Arc::new(LockService::default()));
+            let runtime = runtime();
+            let service = Arc::new(LockService::default());
             let host = Arc::new(Host(Arc::clone(&world), node));
             service.connect(host, world.clock.clone(), Random::seeded(node as u64));
             world.state.lock().endpoints[node] =
@@ -562,11 +566,17 @@ impl Script {
         (0..seconds * 20).for_each(|_| self.step());
     }
 
-    /// Returns the session if it gets an exclusive lock of the file `name`.
-    fn lock(&self, node: usize, name: u64, blocking: Blocking) -> Option<Arc<Session>> {
+    /// Like [`Self::lock`], without waiting for the outcome.
+    fn request(
+        &self,
+        node: usize,
+        name: u64,
+        blocking: Blocking,
+    ) -> JoinHandle<Option<Arc<Session>>> {
         let (runtime, locks) = &self.nodes[node];
-        let (world, locks) = (Arc::clone(&self.world), Arc::clone(locks));
-        let request = runtime.spawn(async move {
+        let world = Arc::clone(&self.world);
+        let locks = Arc::clone(locks);
+        runtime.spawn(async move {
             let session = locks.session(Some(world.target(node, name))).await.ok()?;
             let revalidate = || {
                 world.state.lock().revalidations += 1;
@@ -574,7 +584,12 @@ impl Script {
             };
             let conflict = session.lock(name, Lock::of(Span::WHOLE), blocking, revalidate).await;
             matches!(conflict, Ok(None)).then_some(session)
-        });
+        })
+    }
+
+    /// Returns the session if it gets an exclusive lock of the file `name`.
+    fn lock(&self, node: usize, name: u64, blocking: Blocking) -> Option<Arc<Session>> {
+        let request = self.request(node, name, blocking);
         let end = self.world.clock.elapsed() + Duration::from_secs(90);
         while !request.is_finished() && self.world.clock.elapsed() < end {
             self.step();
@@ -585,6 +600,12 @@ impl Script {
     #[track_caller]
     fn hold(&self, node: usize, name: u64) -> Arc<Session> {
         self.lock(node, name, Blocking::Wait).unwrap()
+    }
+
+    fn has_suspect(&self) -> bool {
+        let (content, _) = &self.world.state.lock().registers[ROOTS[0]];
+        let register: serde_json::Value = serde_json::from_slice(content).unwrap();
+        register["sessions"].as_array().unwrap().iter().any(|it| !it["suspicion"].is_null())
     }
 
     /// Deletes the register. The other sessions enter the new one before that of `node`.
@@ -618,6 +639,19 @@ fn a_lost_holder_is_outwaited_with_its_requests_and_its_successor_expires_its_ca
     script.hold(2, 2);
     assert!(script.world.clock.elapsed() > lost + LEASE + REQUEST_DEADLINE);
     assert_eq!(script.world.state.lock().cache_expiries[2], 1);
+}
+
+#[test]
+fn a_suspected_holder_that_returns_in_time_keeps_its_lock() {
+    let mut script = Script::start();
+    let session = script.hold(1, 2);
+    script.frozen = Some(1);
+    let rival = script.request(2, 2, Blocking::Wait);
+    script.wait(8);
+    assert!(script.has_suspect());
+    script.frozen = None;
+    script.wait(40);
+    assert!(!session.has_ended() && !rival.is_finished());
 }
 
 #[test]

@@ -76,6 +76,7 @@ struct ErrorInner {
     retry_after: Option<Duration>,
     is_permanent: bool,
     is_store_policy: bool,
+    is_unsent: bool,
     source: Option<Box<dyn StdError + Send + Sync>>,
 }
 
@@ -90,6 +91,7 @@ impl Error {
             retry_after: None,
             is_permanent: false,
             is_store_policy: false,
+            is_unsent: false,
             source: None,
         }))
     }
@@ -126,6 +128,13 @@ impl Error {
     #[must_use]
     pub fn by_store_policy(mut self) -> Self {
         self.0.is_store_policy = true;
+        self
+    }
+
+    /// Marks the failure of a request that never reached its server.
+    #[must_use]
+    pub fn unsent(mut self) -> Self {
+        self.0.is_unsent = true;
         self
     }
 
@@ -167,6 +176,11 @@ impl Error {
         self.0.is_store_policy
     }
 
+    /// Returns whether the error was marked with [`Error::unsent`]. The mark is not serialized.
+    pub fn is_unsent(&self) -> bool {
+        self.0.is_unsent
+    }
+
     /// Copies the error, so that several waiters on one shared result can each receive it. The
     /// cause is converted to text.
     #[must_use]
@@ -178,6 +192,7 @@ impl Error {
             retry_after: self.0.retry_after,
             is_permanent: self.0.is_permanent,
             is_store_policy: self.0.is_store_policy,
+            is_unsent: self.0.is_unsent,
             source,
         }))
     }

@@ -149,6 +149,13 @@ pub struct StoreTotals {
     pub read_bytes: u64,
 }
 
+impl StoreTotals {
+    /// Returns the totals of one request.
+    pub fn of_request(operation: &str) -> Self {
+        Self { requests: 1, lists: BILLED_AS_LIST.contains(&operation).into(), read_bytes: 0 }
+    }
+}
+
 /// Declares [`Metrics`] from a list of `field: type => "name" in unit, "help text";`.
 macro_rules! metrics {
     ($($(#[$doc:meta])* $field:ident: $type:ty $(= $new:expr)?
@@ -161,12 +168,14 @@ macro_rules! metrics {
             pub requests: Arc<RequestTracker>,
             /// What each predictor has fetched and left unread, and the scheduler that acts on it.
             pub prefetch: Arc<PrefetchScheduler>,
+            /// The store requests of each access key. They are too many series to export.
+            pub payer_bills: crate::PayerBills,
         }
 
         impl Default for Metrics {
             fn default() -> Self {
-                let (requests, prefetch) = Default::default();
-                Self { $($field: metrics!(@new $($new)?),)* requests, prefetch }
+                let (requests, prefetch, payer_bills) = Default::default();
+                Self { $($field: metrics!(@new $($new)?),)* requests, prefetch, payer_bills }
             }
         }
 
@@ -296,18 +305,16 @@ impl Metrics {
         totals
     }
 
-    /// Returns the totals for one mount's store, summed over all operations and outcomes.
+    /// Returns the totals for one mount's store, summed over all operations and causes.
     pub fn store_totals(&self, mount: &str) -> StoreTotals {
         let mut totals = StoreTotals::default();
+        for cause in Cause::ALL {
+            let StoreTotals { requests, lists, .. } = self.store_totals_of(mount, cause);
+            totals.requests += requests;
+            totals.lists += lists;
+        }
         for operation in STORE_OPERATIONS {
-            let mount = mount.to_owned();
-            for outcome in STORE_OUTCOMES {
-                let labels = StoreOutcomeLabels { mount: mount.clone(), operation, outcome };
-                let requests = self.store_requests.get(&labels).map_or(0, |count| count.get());
-                totals.requests += requests;
-                totals.lists += if BILLED_AS_LIST.contains(&operation) { requests } else { 0 };
-            }
-            let labels = StoreLabels { mount, operation };
+            let labels = StoreLabels { mount: mount.to_owned(), operation };
             totals.read_bytes += self.store_read_bytes.get(&labels).map_or(0, |count| count.get());
         }
         totals

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The messages that this process sends to the kernel unasked: notifications, and backing files for
-//! passthrough.
+//! The messages that this process sends to the kernel without the FUSE library: notifications,
+//! backing files for passthrough, and the replies of `untyped_listing`.
 //!
 //! Eviction uses `FUSE_NOTIFY_PRUNE` (protocol 7.45). It takes no lock that a lookup holds, so any
 //! thread may send it.
@@ -13,13 +13,13 @@
 
 use std::{
     fs::File,
-    io,
+    io::{self, IoSlice},
     path::PathBuf,
     sync::{Arc, OnceLock},
 };
 
 use fuser::BackingId;
-use larder_vfs::Kernel;
+use larder_vfs::{Kernel, RequestId};
 use rustix::io::Errno;
 
 use crate::{
@@ -102,23 +102,32 @@ impl KernelChannel {
 
     /// Asks the kernel to resend all requests that were taken from the device but not answered.
     pub(crate) fn resend(&self) -> io::Result<()> {
-        self.send(FUSE_NOTIFY_RESEND, &[])
+        self.send(FUSE_NOTIFY_RESEND, &[], &[])
     }
 
     fn notify(&self, code: u32, body: &[u8]) -> bool {
         let log =
             |error: &io::Error| tracing::debug!(code, %error, "kernel rejected a notification");
-        self.send(code, body).inspect_err(log).is_ok()
+        self.send(code, body, &[]).inspect_err(log).is_ok()
     }
 
-    fn send(&self, code: u32, body: &[u8]) -> io::Result<()> {
-        let length =
-            u32::try_from(HEADER_BYTES + body.len()).expect("notification length fits in u32");
+    /// Sends the reply to a request that has succeeded.
+    pub(crate) fn reply(&self, request: RequestId, body: &[u8]) -> io::Result<()> {
+        self.write(0, request.0, &[], body)
+    }
+
+    fn send(&self, code: u32, body: &[u8], data: &[u8]) -> io::Result<()> {
         // A request id of zero marks the message as a notification.
-        let message =
-            [length.to_ne_bytes().as_slice(), &code.to_ne_bytes(), &[0; 8], body].concat();
+        self.write(code, 0, body, data)
+    }
+
+    fn write(&self, code: u32, request: u64, body: &[u8], data: &[u8]) -> io::Result<()> {
+        let length = HEADER_BYTES + body.len() + data.len();
+        let length = u32::try_from(length).expect("a length fits in u32");
+        let head =
+            [&length.to_ne_bytes()[..], &code.to_ne_bytes(), &request.to_ne_bytes(), body].concat();
         // The write is atomic: the kernel accepts all of the message or none of it.
-        rustix::io::write(&self.device, &message)?;
+        rustix::io::writev(&self.device, &[IoSlice::new(&head), IoSlice::new(data)])?;
         Ok(())
     }
 }
@@ -165,12 +174,12 @@ impl Kernel for KernelChannel {
         self.notify(FUSE_NOTIFY_INVAL_INODE, &[number.to_ne_bytes(), [0; 8], [0; 8]].concat());
     }
 
-    fn store_byte(&self, number: u64, offset: u64, byte: u8) {
-        let header = [number, offset].map(u64::to_ne_bytes).concat();
-        self.notify(
-            FUSE_NOTIFY_STORE,
-            &[&header[..], &1_u32.to_ne_bytes(), &[0; 4], &[byte]].concat(),
-        );
+    fn store(&self, number: u64, offset: u64, bytes: &[u8]) -> bool {
+        let length = u32::try_from(bytes.len()).expect("only short files are stored");
+        // `struct fuse_notify_store_out`.
+        let body =
+            [&number.to_ne_bytes()[..], &offset.to_ne_bytes(), &length.to_ne_bytes(), &[0; 4]];
+        self.send(FUSE_NOTIFY_STORE, &body.concat(), bytes).is_ok()
     }
 
     fn supports_passthrough(&self) -> bool {

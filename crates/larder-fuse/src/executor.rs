@@ -111,6 +111,7 @@ impl Executor {
         let (counters, log_limiter, mutations, is_draining) = Default::default();
         let wait_max = uninterruptible_wait_max();
         let timeout = timeout.min(wait_max.unwrap_or(timeout));
+        filesystem.local().limit_wait(timeout / 2);
         Self {
             filesystem,
             vfs,

@@ -14,6 +14,7 @@
 //! translate, and `buffer` pools the memory of replies. `channel` carries notifications and backing
 //! files to the kernel, and `name_helper` stands in for a notification that older kernels lack.
 //! `locks` translates file locks, and `xattr` extended attributes. `state` is what handlers share.
+//! `untyped_listing` encodes the listings that leave the types of files open.
 //!
 //! `mount_updater` switches from `ro` to `rw`, and `mount_watch` tells whether programs still reach
 //! the mount. `counters` and `timing` feed the metrics. `prefault` keeps a kill from failing the
@@ -50,6 +51,7 @@ mod session;
 mod settings;
 mod state;
 mod timing;
+mod untyped_listing;
 mod xattr;
 
 pub use adoption::{MountDescriptors, resend_unavailable_reason};

@@ -8,7 +8,10 @@ use fuser::{
 use larder_core::PAGE_SIZE;
 use larder_vfs::{Entry, InodeKind, NAME_LENGTH_MAX, Opened, ReaddirPage, Stat};
 
-use crate::errno::ErrnoCode;
+use crate::{
+    errno::ErrnoCode,
+    untyped_listing::{ENTRY_OUT_BYTES, UntypedListing},
+};
 
 /// The reported block size is one page. Buffered readers fetch a whole block after every seek, so a
 /// larger size would waste reads.
@@ -111,11 +114,16 @@ pub(crate) fn reply_stat(reply: ReplyAttr) -> impl FnOnce(Result<Stat, ErrnoCode
 
 pub(crate) fn reply_directory(
     mut reply: ReplyDirectory,
+    untyped: UntypedListing,
 ) -> impl FnOnce(Result<ReaddirPage, ErrnoCode>) {
     move |result| match result {
+        Ok(page) if !page.has_all_types() => {
+            untyped.send(&page, 0, reply.remaining_capacity());
+            reply.error(Errno::EIO);
+        }
         Ok(page) => {
-            page.fill(|name, next, stat| {
-                reply.add(INodeNo(stat.inode), next, file_type(stat.kind), name)
+            page.fill(|name, next, inode, kind| {
+                reply.add(INodeNo(inode), next, file_type(kind.unwrap_or(InodeKind::File)), name)
             });
             reply.ok();
         }
@@ -125,8 +133,13 @@ pub(crate) fn reply_directory(
 
 pub(crate) fn reply_directory_plus(
     mut reply: ReplyDirectoryPlus,
+    untyped: UntypedListing,
 ) -> impl FnOnce(Result<ReaddirPage, ErrnoCode>) {
     move |result| match result {
+        Ok(page) if !page.has_all_types() => {
+            untyped.send(&page, ENTRY_OUT_BYTES, reply.remaining_capacity());
+            reply.error(Errno::EIO);
+        }
         Ok(page) => {
             page.fill_with_lookups(|name, next, entry| {
                 let attr = file_attr(&entry.stat);

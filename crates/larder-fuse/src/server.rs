@@ -193,7 +193,8 @@ impl Filesystem for FuseServer {
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.read_directory(request, ino.0, fh.0, offset).await };
         let call = FuseOperation("readdir").by(request);
-        self.executor.run(call, METADATA_TIMEOUT, work, reply_directory(reply));
+        let reply = reply_directory(reply, self.untyped_listing(request));
+        self.executor.run(call, METADATA_TIMEOUT, work, reply);
     }
 
     fn readdirplus(
@@ -207,7 +208,8 @@ impl Filesystem for FuseServer {
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.read_directory(request, ino.0, fh.0, offset).await };
         let call = FuseOperation("readdirplus").by(request);
-        self.executor.run(call, METADATA_TIMEOUT, work, reply_directory_plus(reply));
+        let reply = reply_directory_plus(reply, self.untyped_listing(request));
+        self.executor.run(call, METADATA_TIMEOUT, work, reply);
     }
 
     fn releasedir(

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     arguments::request, buffer::ReplyBuffers, channel::KernelChannel, executor::Executor,
-    prefault::Prefault,
+    prefault::Prefault, untyped_listing::UntypedListing,
 };
 
 /// The [`fuser::Filesystem`] implementation that serves kernel requests.
@@ -31,6 +31,10 @@ impl FuseServer {
     /// Returns what the work of a request needs to own.
     pub(crate) fn begin(&self, req: &Request) -> (Arc<Vfs>, larder_vfs::Request) {
         (Arc::clone(&self.vfs), request(req))
+    }
+
+    pub(crate) fn untyped_listing(&self, request: larder_vfs::Request) -> UntypedListing {
+        UntypedListing { channel: Arc::clone(&self.channel), request: request.id }
     }
 
     /// As [`FuseServer::begin`], for a request that creates an inode of `owner`.

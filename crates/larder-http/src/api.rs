@@ -21,20 +21,22 @@ use larder_client::{
     message::{ListRequest, ListStart},
 };
 use larder_control::{
-    ExplainResponse, PathBody,
-    job::{JobKind, JobReport},
+    ExplainResponse,
+    job::{JobKind, JobOptions, JobReport},
 };
 use larder_core::{Error, ErrorKind, Path};
 use larder_jobs::{DatasetRequest, JobSpec, KeyLoad};
 use larder_overview::Viewer;
 use larder_snapshots::{SnapshotEvent, SnapshotInfo, SnapshotRequest};
+use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::{
     HttpContext,
     audit::HttpAudit,
     auth,
-    control::{free, overview, set_job_state},
+    browse::browse,
+    control::{cat, free, overview, set_job_state},
     extract::{Call, JsonBody, PathParam, read_body},
     problem::{ApiError, JsonReply},
     timing::waiting_for,
@@ -44,12 +46,23 @@ const BODY_MAX: usize = 64 << 10;
 /// Timeout for receiving a request body, and for checking whether a path is a directory.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LoadBody {
+    path: String,
+    /// For how long to pin the directory. Zero stands for until it is released.
+    pin_seconds: Option<u64>,
+}
+
 pub(crate) fn router<S>(facts: HttpContext) -> Router<S> {
     let openapi = ([(CONTENT_TYPE, "application/json")], include_str!("page/openapi.json"));
     Router::new()
         .route("/api/v1/free", post(free))
         .route("/api/v1/jobs/order", post(set_job_state))
         .route_layer(from_fn(require_owner))
+        .route("/api/v1/browse", get(browse))
+        .route("/api/v1/cat", get(cat))
+        .route_layer(from_fn(require_key))
         .route("/api/v1/load", post(load))
         .route("/api/v1/overview", get(overview))
         .route("/api/v1/explain", get(explain))
@@ -76,9 +89,21 @@ async fn authenticate(
     let mut caller = Caller { address, transport, ..Caller::new(FrontEndKind::Control, principal) };
     audit.attach(&mut caller);
     head.extensions.insert(caller);
+    head.uri = auth::without_signature(&head.uri);
     let mut response = next.run(Request::from_parts(head, body.into())).await;
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
+}
+
+async fn require_key(
+    Extension(caller): Extension<Caller>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    if matches!(Viewer::of(&caller), Viewer::Anonymous) {
+        return Err(Error::denied("this request must be signed with a key").into());
+    }
+    Ok(next.run(request).await)
 }
 
 async fn require_owner(
@@ -94,15 +119,20 @@ async fn require_owner(
     Ok(next.run(request).await)
 }
 
-fn check_visible(caller: &Caller, path: &Path) -> Result<(), Error> {
-    if Viewer::of(caller).sees(&path.to_string()) {
-        return Ok(());
+/// Returns `path`, or the directory of that name if the caller may list only that.
+fn visible(caller: &Caller, path: Path) -> Result<Path, Error> {
+    let viewer = Viewer::of(caller);
+    let directory = format!("{path}/");
+    if viewer.sees(&path.to_string()) {
+        return Ok(path);
+    } else if viewer.sees(&directory) {
+        return directory.parse();
     }
     Err(Error::denied(format!("this request must be signed with a key that may list {path}")))
 }
 
 async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainResponse> {
-    check_visible(&call.caller, &path)?;
+    let path = visible(&call.caller, path)?;
     let explanation = call.context.filesystem.explain(&call.caller, &path).await?;
     let below = ListRequest {
         mount: path.mount.clone(),
@@ -128,12 +158,12 @@ async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainRes
 }
 
 async fn dataset(call: Call, PathParam(path): PathParam) -> JsonReply<DatasetReport> {
-    check_visible(&call.caller, &path)?;
+    let path = visible(&call.caller, path)?;
     let request = DatasetRequest { path: &path, zones: &[], confirms: false };
     let mut report = call.context.jobs.dataset(&call.caller, request).await?;
-    report.pins.retain(|it| {
-        Viewer::of(&call.caller).sees(&it.path) || it.path.len() <= path.to_string().len()
-    });
+    let viewer = Viewer::of(&call.caller);
+    report.pins.retain(|it| viewer.sees(&it.path) || it.path.len() <= path.to_string().len());
+    report.pins = report.pins.into_iter().map(|it| viewer.redact_pin(it)).collect();
     Ok(Json(report))
 }
 
@@ -153,9 +183,11 @@ async fn datasets(call: Call) -> Json<Vec<String>> {
 }
 
 async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<SnapshotInfo>> {
-    check_visible(&call.caller, &path)?;
-    let mount = path.mount;
     let viewer = Viewer::of(&call.caller);
+    let mount = match viewer.browses(&path.mount) {
+        true => path.mount,
+        false => visible(&call.caller, path)?.mount,
+    };
     let mut lines = call.context.snapshots()?.submit(SnapshotRequest::List(mount.clone())).boxed();
     let mut all = Vec::new();
     while let Some(event) = lines.next().await {
@@ -170,15 +202,23 @@ async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<Snap
     Ok(Json(all))
 }
 
-async fn load(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<JobReport> {
+async fn load(call: Call, JsonBody(body): JsonBody<LoadBody>) -> JsonReply<JobReport> {
     let Call { context, audit, caller } = call;
-    let path = body.path.parse::<Path>()?.to_string();
+    let LoadBody { path, pin_seconds } = body;
+    let path = path.parse::<Path>()?.to_string();
     let started = match Viewer::of(&caller) {
-        Viewer::Owner => context.jobs.start(u32::MAX, JobSpec::new(JobKind::Load { path })).await,
+        Viewer::Named(identity, _) if pin_seconds.is_some() => Err(Error::denied(format!(
+            "only an owner may pin; ask for `larder load --pin --as {}`",
+            identity.name()
+        ))),
         Viewer::Named(identity, _) => {
-            let load =
-                KeyLoad { key: identity.name(), caller: &caller, path: &path, pin_seconds: None };
+            let load = KeyLoad { key: identity.name(), caller: &caller, path: &path, pin_seconds };
             context.jobs.start_key_load(u32::MAX, load).await
+        }
+        Viewer::Owner => {
+            let options = JobOptions { pin_seconds, ..JobOptions::default() };
+            let spec = JobSpec { options, ..JobSpec::new(JobKind::Load { path }) };
+            context.jobs.start(u32::MAX, spec).await
         }
         Viewer::Anonymous => Err(Error::denied("this request must be signed with a key")),
     };

@@ -9,6 +9,7 @@
 mod api;
 mod audit;
 mod auth;
+mod browse;
 mod control;
 mod extract;
 mod hub;

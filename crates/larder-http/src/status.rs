@@ -49,6 +49,16 @@ impl HttpContext {
         self.snapshots.clone().ok_or_else(missing)
     }
 
+    /// Returns this node's status, and its metrics as `/metrics` has them but without pseudonyms.
+    ///
+    /// Fails if the worker's report is unavailable.
+    pub async fn status_and_metrics(&self) -> Result<(StatusDocument, String)> {
+        let status = status_document(self).await?;
+        let exporter = crate::scrape::MetricsExporter::new(self.filesystem.metrics(), self.version);
+        exporter.refresh(self.filesystem.metrics(), Some(status.clone()));
+        Ok((status, exporter.text()?))
+    }
+
     /// Lets the dashboards of all nodes draw on this node's status.
     pub fn share_status(&self) {
         let context = self.clone();

@@ -48,4 +48,4 @@ pub use engine::{
 };
 pub use kinds::{free::free_reply, snapshot::snapshot_finding};
 pub use larder_ufs::mount::StoreContext;
-pub use select::spellings::may_be_full_path;
+pub use select::{namespace::Namespace, spellings::may_be_full_path};

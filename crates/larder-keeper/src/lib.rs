@@ -12,13 +12,15 @@
 //! The CSI node plugin is such a keeper, and gives way to the plugin that replaces it.
 //!
 //! `process` is the keeper, `plugin` runs it in the node plugin, `link` is the server's side, and
-//! `socket` is the protocol between them. `abort` frees a server that hangs while it exits.
+//! `socket` is the protocol between them. `abort` frees a server that hangs while it exits, and
+//! `relaunch` replaces a detached one that has died.
 
 mod abort;
 mod link;
 mod plugin;
 mod poll;
 mod process;
+mod relaunch;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -36,6 +38,7 @@ use larder_fuse::MountDescriptors;
 pub use link::KeeperLink;
 pub use plugin::{PluginEnding, run_in_plugin};
 pub use process::{Keeper, Role};
+pub use relaunch::ServerCommand;
 pub use socket::SOCKET;
 
 /// The name of the FUSE device's descriptor.
@@ -57,6 +60,19 @@ pub const HOLDING: &str = "clients are waiting for the next server, because the 
 /// Returns whether the keeper of the state directory holds anything.
 pub fn is_holding(state: &std::path::Path) -> bool {
     KeeperLink::open(state).is_ok_and(|(_, held)| !held.descriptors.is_empty())
+}
+
+/// Returns whether the keeper of the state directory starts its server again if that has died.
+pub fn relaunches(state: &std::path::Path) -> bool {
+    KeeperLink::open(state).is_ok_and(|(_, held)| held.has_relaunch())
+}
+
+/// Keeps it from doing so.
+pub fn cancel_relaunch(state: &std::path::Path) {
+    if let Ok((keeper, mut held)) = KeeperLink::open(state) {
+        held.cancel_relaunch();
+        keeper.retain(&held);
+    }
 }
 
 /// What a keeper holds.

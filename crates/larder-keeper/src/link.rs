@@ -2,8 +2,8 @@
 //! The server's side of the keeper: takes over its holdings, gives it the server's own, and
 //! replaces a keeper that has died.
 //!
-//! A server with a mount always has a keeper. One without a mount starts a keeper only for a
-//! planned restart, but uses any that was started separately. All methods block.
+//! A server that has a mount or is detached always has a keeper. Any other starts a keeper only for
+//! a planned restart, but uses one that was started separately. All methods block.
 
 use std::{
     fs,
@@ -214,7 +214,8 @@ impl Link {
     }
 
     fn try_update(&mut self) -> io::Result<()> {
-        let is_needed = self.holdings.has_mount() || self.is_handing_over;
+        let is_needed =
+            self.holdings.has_mount() || self.holdings.has_relaunch() || self.is_handing_over;
         if self.keeper.is_none() && self.connect()?.is_none() && is_needed {
             self.spawn()?;
         }

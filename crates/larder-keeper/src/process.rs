@@ -23,6 +23,7 @@ use crate::{
     Holdings,
     abort::{abort_mount, is_peer_exiting},
     poll::wait_until_readable,
+    relaunch::Relauncher,
     socket::{Connection, Message, REPLY_WAIT_MAX, SOCKET, SocketDirectory},
 };
 
@@ -72,6 +73,7 @@ pub struct Keeper {
     was_used: bool,
     /// Whether another plugin has taken over.
     pub(crate) has_yielded: bool,
+    relauncher: Relauncher,
     _lock: File,
 }
 
@@ -164,6 +166,7 @@ impl Keeper {
             clock,
             was_used: false,
             has_yielded: false,
+            relauncher: Relauncher::default(),
             _lock: lock,
         };
         keeper.hold(holdings);
@@ -178,7 +181,7 @@ impl Keeper {
             return Err(Error::internal(message));
         }
         self.serve().map_err(|error| failure(&self.state, &error))?;
-        self.give_up_if_due();
+        self.replace_or_give_up();
         Ok(())
     }
 
@@ -259,7 +262,11 @@ impl Keeper {
         client.connection.send(Message::Done, &Holdings::default())
     }
 
-    fn hold(&mut self, holdings: Holdings) {
+    fn hold(&mut self, mut holdings: Holdings) {
+        // A server must not end up in the service or the container of a separate keeper.
+        if self.role != Role::Transient {
+            holdings.cancel_relaunch();
+        }
         self.last_mountpoint = holdings.mountpoint.clone().or(self.last_mountpoint.take());
         self.holdings = holdings;
         self.seen_mount = self.holdings.mountpoint.as_deref().and_then(larder_fuse::mount_device);
@@ -269,8 +276,8 @@ impl Keeper {
         self.holdings.mountpoint.as_deref().is_some_and(larder_fuse::is_mounted)
     }
 
-    /// Closes all descriptors if no server is serving them and waiting for one is pointless.
-    fn give_up_if_due(&mut self) {
+    /// Replaces a server that has died, or closes all descriptors if waiting for one is pointless.
+    fn replace_or_give_up(&mut self) {
         if !self.is_orphaned() {
             return;
         }
@@ -280,6 +287,8 @@ impl Keeper {
             "the mount was unmounted".to_owned()
         } else if self.clock.elapsed().saturating_sub(self.last_served) >= self.holdings.keep_for {
             format!("no server took over within {:?}", self.holdings.keep_for)
+        } else if !self.relauncher.step(&self.holdings, self.clock.elapsed()) {
+            "the server fails at each start".to_owned()
         } else {
             return;
         };

@@ -19,7 +19,7 @@ use crate::{
     stores::{is_shared, open_store, s3_config},
 };
 
-/// Settings that name something on one machine, which other nodes do not adopt.
+/// Settings that name something on one machine, which the cluster does not get.
 const NODE_LOCAL: [&str; 3] = ["profile", "credentials_file", "ca_file"];
 
 /// Definitions by mount name, which may be `*`.
@@ -72,6 +72,11 @@ impl Definition {
         Ok(Self { values, mount, origin })
     }
 
+    /// Returns whether this node's own file or flags define the mount.
+    pub(crate) fn is_configured(&self) -> bool {
+        !matches!(self.origin, MountOrigin::Command | MountOrigin::Cluster)
+    }
+
     pub(crate) fn by_name(all: Vec<Self>) -> Definitions {
         all.into_iter().map(|it| (it.mount.name.to_string(), it)).collect()
     }
@@ -106,7 +111,7 @@ impl OpenedDefinition {
         }
     }
 
-    /// Returns the settings that other nodes adopt. Node-local credential and CA settings are
+    /// Returns the settings that the cluster gets. Node-local credential and CA settings are
     /// omitted. The endpoint and region are filled in from the environment.
     pub(crate) fn advertised(&self) -> toml::Table {
         let mut values = self.definition.values.clone();

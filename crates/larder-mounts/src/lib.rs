@@ -2,23 +2,26 @@
 //! The node's mounts: where they are defined, and how a change reaches the running server.
 //!
 //! ```text
-//! file and flags ── reload ───┐
-//! other nodes ──── adopted ───┼─► registry ─► table ─► worker, then client
-//! larder mount ─── commands ──┘       └─ buckets ─┤
-//!                                       snapshots ┘
+//! file and flags ─ reload ──────────────────┐
+//!        └─ publish ─┐                      ▼
+//! larder mount ─ commands ─► saved ─► registry ─► table ─► worker, then client
+//! other nodes ─ joining ─┘                  └─ buckets ─┤
+//!                                             snapshots ┘
 //! ```
 //!
-//! A `definition` is one `[[mount]]` table (`settings`, `single_setting`) with its origin. The
-//! `registry` decides which definition of a name applies, and opens and tests its store (`stores`,
-//! `probe`). The `table` is the only writer of the worker's and the client's mounts. `saved` is
-//! what the state directory holds of all this. `twin` overrides the freshness of the mounts while
-//! another node has this one's ID.
+//! A `definition` is one `[[mount]]` table (`settings`, `single_setting`) with its origin. `saved`
+//! is the replicated map of the cluster's mounts, and `questions` tests a change of it on all
+//! nodes. The `registry` decides which definition of a name applies, and opens and tests its store
+//! (`stores`, `probe`). The `table` is the only writer of the worker's and the client's mounts.
+//! `twin` overrides the freshness of the mounts while another node has this one's ID.
 
-mod adopted;
 mod buckets;
 mod commands;
 mod definition;
+mod joining;
 mod probe;
+mod publish;
+mod questions;
 mod registry;
 mod reload;
 mod saved;
@@ -32,10 +35,11 @@ mod tests;
 mod twin;
 
 pub use definition::{Definition, NodeSettings};
+pub use joining::wait_for_informed_node;
 pub use probe::{ProbeResult, Rejection, WRITE_DENIED, probe, probe_buckets, probe_store};
 pub use registry::{InitialMounts, MountRegistry, MountUsers, UnfinishedWork};
 pub use reload::MountChanges;
-pub use saved::{adopted_mounts, command_mounts, was_ever_added};
+pub use saved::{SavedMount, saved_mounts, was_ever_added};
 pub use settings::{Authorize, FreshnessSetting, Mount, MountSelector, Price};
 pub use single_setting::parse_mount_setting;
 pub use snapshots::WorkerSnapshotHost;

@@ -2,9 +2,8 @@
 //! Decides which definition of each mount applies, and keeps the mount table in step with the
 //! decision.
 //!
-//! A configuration wins over a command: first the node's own file and flags, then the mounts that
-//! it adopts from another node's, and last those of `larder mount`. Only a node that configures no
-//! mounts adopts any.
+//! A node serves the cluster's mounts and those of its own configuration. If both have a name, the
+//! configuration wins.
 //!
 //! A source records its definitions and calls [`MountRegistry::reconcile`], which is idempotent. A
 //! definition that cannot be applied is reported as a problem, and tried again.
@@ -20,8 +19,7 @@ use std::{
 
 use futures::FutureExt;
 use larder_client::{Filesystem, MountRecord};
-use larder_cluster::{MountPeers, PeerMounts};
-use larder_control::MountOrigin;
+use larder_cluster::MountPeers;
 use larder_core::{Error, MountName, Result, TaskKind};
 use larder_replication::{ReplicatedMap, Replicator};
 use larder_ufs::mount::StoreContext;
@@ -33,7 +31,7 @@ use crate::{
     NodeSettings, ProbeResult, Rejection,
     buckets::{AllBuckets, FirstListing},
     definition::{Definition, Definitions, OpenedDefinition, StoreOpener},
-    saved::{self, MAP},
+    saved::{self, SavedMount, mount_key},
     table::{MountTable, Stores, TableObserver},
 };
 
@@ -77,6 +75,7 @@ pub struct MountRegistry {
     /// The other nodes, once this one has joined a cluster.
     pub(crate) nodes: OnceLock<Arc<dyn MountPeers>>,
     pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) publishing: tokio::sync::Mutex<()>,
     work: Arc<dyn UnfinishedWork>,
     buckets: Arc<AllBuckets>,
     pub(crate) state: Mutex<RegistryState>,
@@ -86,8 +85,8 @@ pub struct MountRegistry {
 pub(crate) struct RegistryState {
     /// The mounts of the file and the flags.
     pub(crate) configured: Definitions,
-    /// The mounts of another node, as it advertised them and parsed.
-    pub(crate) adopted: Option<(PeerMounts, Definitions)>,
+    /// Whether the node has started, and has published its configuration for the first time.
+    pub(crate) has_started: bool,
     /// The definitions in effect.
     pub(crate) active: BTreeMap<String, OpenedDefinition>,
     /// Why the definition that should apply to a name is not in effect.
@@ -104,12 +103,15 @@ impl InitialMounts {
         configured: Vec<Definition>,
         seams: StoreContext,
     ) -> Result<Self> {
-        let map = ReplicatedMap::open(MAP, node.state.join(MAP), seams.clock.clone())?;
-        let adopted = node.is_clustered.then(|| saved::read_adopted(&node.state)).flatten();
+        let map = saved::open(&node.state, seams.clock.clone())?;
+        // A node without mounts only joins, and one outside of a cluster changes nothing in it.
+        if configured.is_empty() || !node.is_clustered {
+            crate::publish::release(&map);
+        }
         let opener = Arc::new(StoreOpener { node, seams });
         let configured = Definition::by_name(configured);
-        let mut state = RegistryState { configured, adopted, ..RegistryState::default() };
-        for (name, definition) in state.wanted(&map) {
+        let mut state = RegistryState { configured, ..RegistryState::default() };
+        for (name, definition) in state.wanted(&map, &opener.node) {
             // `MountRegistry::start` begins to follow the buckets of `*`.
             match definition.and_then(|it| opener.open(&it)) {
                 Ok(opened) if opened.store.is_some() => drop(state.active.insert(name, opened)),
@@ -152,6 +154,7 @@ impl MountRegistry {
             replicator: Arc::clone(replicator),
             nodes: OnceLock::new(),
             changing: tokio::sync::Mutex::default(),
+            publishing: tokio::sync::Mutex::default(),
             work,
             state: Mutex::new(state),
         });
@@ -175,7 +178,7 @@ impl MountRegistry {
     /// fatal.
     pub async fn start(&self, rejection: Rejection) -> Result<()> {
         let _changing = self.changing.lock().await;
-        let all = self.state.lock().wanted(&self.map).remove("*");
+        let all = self.state.lock().wanted(&self.map, self.node()).remove("*");
         if let Some(Ok(opened)) = all.map(|it| self.opener.open(&it?)) {
             let listed = self.buckets.follow(&opened.definition.mount, FirstListing::AtStart).await;
             if rejection == Rejection::Fatal && self.state.lock().configured.contains_key("*") {
@@ -227,7 +230,7 @@ impl MountRegistry {
 
     /// Like [`Self::reconcile`], for a caller that holds `changing`. Describes each change.
     pub(crate) async fn reconcile_locked(&self) -> Vec<String> {
-        let mut wanted = self.state.lock().wanted(&self.map);
+        let mut wanted = self.state.lock().wanted(&self.map, self.node());
         let mut active = self.state.lock().active.clone();
         let names: BTreeSet<String> = wanted.keys().chain(active.keys()).cloned().collect();
         let mut problems = BTreeMap::new();
@@ -353,8 +356,7 @@ impl MountRegistry {
     /// Shows in the log and the status if a store does not work with this node's credentials.
     /// Configured stores are probed at startup and on reload.
     fn probe_in_background(&self, opened: &OpenedDefinition) {
-        let (Some(store), MountOrigin::Command | MountOrigin::Cluster) =
-            (&opened.store, opened.definition.origin)
+        let Some(store) = opened.store.as_ref().filter(|_| !opened.definition.is_configured())
         else {
             return;
         };
@@ -381,6 +383,16 @@ impl MountRegistry {
         self.table.write_warning()
     }
 
+    /// Returns the cluster's definition of `name`.
+    pub(crate) fn saved(&self, name: &str) -> Option<SavedMount> {
+        SavedMount::of(self.map.snapshot().get(&mount_key(name))?, self.node().is_clustered)
+    }
+
+    /// Returns all of the cluster's definitions.
+    pub(crate) fn all_saved(&self) -> BTreeMap<String, SavedMount> {
+        saved::mounts_in(&self.map.snapshot(), self.node().is_clustered)
+    }
+
     pub(crate) fn node(&self) -> &NodeSettings {
         &self.opener.node
     }
@@ -391,21 +403,16 @@ impl MountRegistry {
 }
 
 impl RegistryState {
-    /// Returns the definitions that commands cannot change.
-    pub(crate) fn overriding(&self) -> &Definitions {
-        match &self.adopted {
-            Some((_, adopted)) if self.configured.is_empty() => adopted,
-            _ => &self.configured,
-        }
-    }
-
     /// Returns the definition that should apply to each name.
-    fn wanted(&self, map: &ReplicatedMap) -> BTreeMap<String, Result<Definition>> {
-        let parse = |(name, values)| (name, Definition::parse(values, MountOrigin::Command));
-        let mut wanted: BTreeMap<_, _> =
-            saved::commands(&map.snapshot()).into_iter().map(parse).collect();
-        wanted.extend(self.overriding().iter().map(|(name, it)| (name.clone(), Ok(it.clone()))));
-        wanted
+    fn wanted(
+        &self,
+        map: &ReplicatedMap,
+        node: &NodeSettings,
+    ) -> BTreeMap<String, Result<Definition>> {
+        let saved = saved::mounts_in(&map.snapshot(), node.is_clustered).into_iter();
+        let saved = saved.map(|(name, it)| (name, Definition::parse(it.values, it.origin)));
+        let configured = self.configured.iter().map(|(name, it)| (name.clone(), Ok(it.clone())));
+        saved.chain(configured).collect()
     }
 }
 

@@ -6,10 +6,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use larder_core::{Error, Result};
 
-use crate::{
-    MountRegistry, ProbeResult,
-    definition::{Definition, Definitions, OpenedDefinition},
-};
+use crate::{MountRegistry, ProbeResult, definition::Definition};
 
 /// What a reload did to the mounts, as one line for each mount.
 #[derive(Debug, Default)]
@@ -24,7 +21,7 @@ impl MountRegistry {
     /// Replaces the mounts of the file and the flags. A mount whose change is refused stays as it
     /// was.
     pub async fn reload(&self, new: Vec<Definition>) -> MountChanges {
-        let _changing = self.changing.lock().await;
+        let changing = self.changing.lock().await;
         let mut configured = self.state.lock().configured.clone();
         let new = Definition::by_name(new);
         let names: BTreeSet<String> = configured.keys().chain(new.keys()).cloned().collect();
@@ -38,24 +35,23 @@ impl MountRegistry {
                 (Err(error), _) => refused.push(format!("mount {name}: {error}")),
             }
         }
-        if let Err(error) = self.check_displaced(&configured) {
-            let names = std::mem::take(&mut configured).into_keys();
-            refused.extend(names.map(|name| {
-                format!("mount {name}: it would replace the adopted mounts, but {error}")
-            }));
-        }
         self.state.lock().configured = configured;
-        MountChanges { applied: Box::pin(self.reconcile_locked()).await, refused }
-    }
-
-    /// Fails if `configured` ends the adoption of a mount that has unfinished work.
-    fn check_displaced(&self, configured: &Definitions) -> Result<()> {
-        if configured.is_empty() || !self.state.lock().configured.is_empty() {
-            return Ok(());
+        let mut applied = Box::pin(self.reconcile_locked()).await;
+        drop(changing);
+        // A mount that the configuration has lost is the cluster's until this has removed it.
+        let was_served = self.state.lock().active.clone();
+        refused.extend(
+            Box::pin(self.publish())
+                .await
+                .iter()
+                .map(|it| format!("in the cluster, {it}; this is tried again")),
+        );
+        let state = self.state.lock();
+        for name in was_served.keys().filter(|it| !state.active.contains_key(*it)) {
+            applied.retain(|it| !it.starts_with(&format!("mount {name}: ")));
+            applied.push(format!("mount {name}: removed"));
         }
-        let adopted: Vec<String> = self.state.lock().overriding().keys().cloned().collect();
-        let mut displaced = adopted.iter().filter(|name| !configured.contains_key(*name));
-        displaced.try_for_each(|name| self.check_unused(name, None))
+        MountChanges { applied, refused }
     }
 
     /// As at startup, a store that does not respond is accepted, and one that refuses is not.
@@ -87,9 +83,6 @@ impl MountRegistry {
             }
         }
         self.check_unused(name, opened.as_ref())?;
-        match before.and(active).filter(OpenedDefinition::is_shared) {
-            Some(_) => self.check_adopters(name, opened.as_ref()).await,
-            None => Ok(()),
-        }
+        self.check_other_nodes(name, opened.as_ref()).await
     }
 }

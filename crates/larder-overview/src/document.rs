@@ -25,7 +25,7 @@ use crate::{
     findings::{self, Finding},
     history::{Period, steps},
     pending_writes::PendingWrites,
-    teams::TeamPins,
+    teams::{TeamPins, add_remainder},
     timeline::{ActivitySummary, Timeline},
     top::GroupBy,
 };
@@ -188,6 +188,8 @@ impl Overview {
             selected.filter_map(|(_, view)| view.as_ref()).chain([&departed]).collect();
         let mut sum = Period::default();
         selected.iter().for_each(|it| sum.add(&it.past.sum));
+        let total = sum.total();
+        add_remainder(&mut sum.teams, total.cost);
         let activity: Vec<_> = selected.iter().map(|it| &it.activity).collect();
         let records = filesystem.mounts();
         let mounts = records.iter().filter(|record| viewer.sees_mount(record)).map(|record| {
@@ -223,7 +225,7 @@ impl Overview {
             findings: findings::of(&nodes, is_owner),
             is_complete: views().count() == nodes.len(),
             has_prices: records.iter().any(|it| it.prices.is_some()),
-            total: sum.total(),
+            total,
             steps: StatsInterval::all(now.0 / 1_000, seconds, &selected),
             timeline: Timeline::of(now.0 / 1_000, seconds, &activity),
             mounts: mounts.collect(),

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Merges the results of all nodes' health checks into the findings of the dashboard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_client::message::NodeReport;
 use larder_control::{HealthProblem, Verdict};
@@ -9,6 +9,9 @@ use larder_core::UnixMillis;
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeView, health};
+
+/// A finding on more nodes only counts them.
+const NAMED_NODES_MAX: usize = 3;
 
 /// A problem that needs an operator's attention.
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,6 +33,7 @@ pub struct Finding {
 /// Returns the findings of `nodes`, of which this node is the first. The most severe come first.
 pub(crate) fn of(nodes: &[(NodeReport, Option<NodeView>)], is_owner: bool) -> Vec<Finding> {
     let mut all: Vec<Finding> = Vec::new();
+    let mut failing_stores = BTreeMap::<String, Vec<&str>>::new();
     for (at, (node, view)) in nodes.iter().enumerate() {
         let name = if node.address.is_empty() { "this node" } else { &node.address };
         let Some(view) = view else {
@@ -46,6 +50,9 @@ pub(crate) fn of(nodes: &[(NodeReport, Option<NodeView>)], is_owner: bool) -> Ve
                 }
                 finding.what = format!("{}, according to {name}", finding.what);
             }
+            if nodes.len() > 1 && finding.what.starts_with(health::STORE_FAILURE) {
+                failing_stores.entry(finding.what.clone()).or_default().push(name);
+            }
             all.push(finding);
         }
     }
@@ -56,6 +63,13 @@ pub(crate) fn of(nodes: &[(NodeReport, Option<NodeView>)], is_owner: bool) -> Ve
         let is_job = it.command.starts_with("larder jobs ");
         seen.insert(if is_job { it.command.clone() } else { it.what.clone() })
     });
+    for finding in &mut all {
+        finding.what += &match failing_stores.get(&finding.what) {
+            Some(names) if names.len() > NAMED_NODES_MAX => format!(" on {} nodes", names.len()),
+            Some(names) => format!(" on {}", names.join(", ")),
+            None => continue,
+        };
+    }
     all
 }
 

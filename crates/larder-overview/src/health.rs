@@ -24,6 +24,8 @@ const AWAY_REMEDY: &str = "start the missing nodes, or run `larder forget NODE` 
     permanently gone; under an autoscaler, set cluster.expire_after";
 /// The name of the check whose problems are about the members, and not about the node itself.
 pub(crate) const MEMBERS: &str = "node";
+/// How the summary of a failing store begins. It names no node, because many report the same.
+pub(crate) const STORE_FAILURE: &str = "Requests to the store of";
 
 /// One aspect of a node's health.
 #[derive(Debug)]
@@ -167,13 +169,14 @@ fn mounts(report: &mut Report<'_>, status: &StatusDocument) {
             "larder status".to_owned();
     }
     let mounts = status.workers.iter().flat_map(|worker| &worker.mounts);
-    for MountReport { record, last_error, omitted, .. } in mounts {
+    for MountReport { record, last_error, failing_since, omitted, .. } in mounts {
         let name = &record.name;
         let public = if record.kind == StoreKind::Snapshot { "a snapshot" } else { name.as_str() };
         if let Some(error) = last_error {
             let problem =
                 report.add_as(Fail, store_summary(public), format!("mount {name}: {error}"));
             problem.private_summary = Some(store_summary(&record.display_name()));
+            problem.since = *failing_since;
         }
         for OmittedReport { why, names, example, .. } in omitted {
             let example = example.escape_debug();
@@ -184,7 +187,7 @@ fn mounts(report: &mut Report<'_>, status: &StatusDocument) {
 }
 
 fn store_summary(mount: &str) -> String {
-    format!("Requests to the store of {mount} are failing")
+    format!("{STORE_FAILURE} {mount} are failing")
 }
 
 fn disks(report: &mut Report<'_>, status: &StatusDocument) {

@@ -213,6 +213,7 @@ impl StatsRecorder {
     async fn sample(&self) -> Result<WorkerReport> {
         let Recording { history, mounts: last, meter } = &mut *self.state.lock().await;
         let report = self.filesystem.report().await?;
+        let bills = self.filesystem.metrics().payer_bills.take();
         let mut period = Period::default();
         for mount in &report.mounts {
             let labels = MountLabels { mount: mount.record.name.to_string() };
@@ -232,8 +233,14 @@ impl StatsRecorder {
                 .or_default();
             stats.refusals += counts.refusals;
             if let Some(key) = account.key.clone() {
-                let usage = TeamUsage::of(counts, mount.and_then(|it| it.record.prices));
-                period.teams.entry(key).or_default().add(&usage);
+                period.teams.entry(key).or_default().add(&TeamUsage::of(counts));
+            }
+        }
+        for ((mount, payer), totals) in bills {
+            let mount = report.mounts.iter().find(|it| it.record.name.as_str() == &*mount);
+            if let Some(prices) = mount.and_then(|it| it.record.prices) {
+                period.teams.entry(payer.name().to_owned()).or_default().cost +=
+                    prices.cost_of(totals);
             }
         }
         period.mounts.retain(|_, stats| *stats != TrafficStats::default());
@@ -243,7 +250,7 @@ impl StatsRecorder {
         // A sample taken just after the end of a period belongs to that period.
         let middle = clock.now().0 - i64::try_from(activity.millis / 2).unwrap_or(0);
         history.add_activity(middle / 1_000, &activity);
-        if !period.mounts.is_empty() || !used.is_empty() {
+        if !period.mounts.is_empty() || !period.teams.is_empty() || !used.is_empty() {
             history.add(middle / 1_000, &period);
         }
         Ok(report)

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The reads, cost, waits and pins of each access key.
 //!
-//! A pin does not record for whom it was made, and an owner makes the pins of a key with a share.
-//! So a pin counts as a team's if the team's key may write all of the pinned directory. Reading is
-//! not enough, because many teams read the same datasets.
+//! A pin that counts against a share is that team's. Any other counts as a team's if the team's key
+//! may write all of the pinned directory. Reading is not enough, because many teams read the same
+//! datasets.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,12 @@ use larder_client::{
     usage::UsageCounts,
 };
 use larder_core::{Path, request::Phase};
-use larder_protocol::mounts::Prices;
 use serde::{Deserialize, Serialize};
+
+/// The row for the cost that no key has caused. No key can have this name.
+const NO_TEAM: &str = "(no team)";
+/// A smaller remainder is an error of rounding.
+const COST_MIN: f64 = 1e-9;
 
 /// What one access key has used in a period.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -24,13 +28,13 @@ pub struct TeamUsage {
     pub reads: u64,
     /// Those that needed bytes from a store.
     pub misses: u64,
-    /// The price of those bytes, and of a request for each miss.
+    /// The price of the store requests that its reads, writes, listings and loads have caused.
     pub cost: f64,
     /// The seconds that reads have waited for a `store`, a `peer`, a `disk`, or in a `queue`.
     pub waited: BTreeMap<String, f64>,
 }
 
-/// The pinned directories that one named key may write.
+/// The pinned directories of one named key.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TeamPins {
     /// The directories, without those inside another one.
@@ -40,16 +44,15 @@ pub(crate) struct TeamPins {
 }
 
 impl TeamUsage {
-    pub(crate) fn of(counts: &UsageCounts, prices: Option<Prices>) -> Self {
-        let UsageCounts { reads, misses, missed_bytes, waited, .. } = *counts;
+    pub(crate) fn of(counts: &UsageCounts) -> Self {
+        let UsageCounts { reads, misses, waited, .. } = *counts;
         let waits = Phase::ALL
             .into_iter()
             .zip(waited)
             .filter(|(phase, time)| *phase != Phase::Client && !time.is_zero());
         let waited =
             waits.map(|(phase, time)| (phase.as_str().to_owned(), time.as_secs_f64())).collect();
-        let cost = prices.map_or(0.0, |it| it.cost(misses as f64, missed_bytes as f64));
-        Self { reads, misses, cost, waited }
+        Self { reads, misses, cost: 0.0, waited }
     }
 
     pub(crate) fn add(&mut self, more: &Self) {
@@ -61,12 +64,24 @@ impl TeamUsage {
     }
 }
 
+/// Adds the row with which the costs of `teams` add up to `bill`.
+pub(crate) fn add_remainder(teams: &mut BTreeMap<String, TeamUsage>, bill: f64) {
+    let cost = bill - teams.values().map(|it| it.cost).sum::<f64>();
+    if cost > COST_MIN {
+        teams.insert(NO_TEAM.to_owned(), TeamUsage { cost, ..TeamUsage::default() });
+    }
+}
+
 impl TeamPins {
     /// Returns those of `pins` that are the team's, or `None` if there are none.
     pub(crate) fn of(team: &Identity, pins: &[PinReport]) -> Option<Self> {
         let with_directory = pins.iter().filter_map(|pin| {
             let directory: Path = format!("{}/", pin.path.trim_end_matches('/')).parse().ok()?;
-            may_write(team, &directory).then_some((directory, pin))
+            let is_own = match &pin.share {
+                Some(key) => key == team.name(),
+                None => may_write(team, &directory),
+            };
+            is_own.then_some((directory, pin))
         });
         let own: Vec<_> = with_directory.collect();
         // The pin of a table holds only the files of one snapshot, not all that is below it.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use larder_client::{
     Caller, MountRecord, Principal,
+    dataset::PinReport,
     rights::{AccessRequest, Identity, RequestContext, Scope, action},
 };
-use larder_core::{Path, StoreKind};
+use larder_core::{MountName, Path, StoreKind};
 
 /// The access level of the caller viewing the overview.
 #[derive(Debug)]
@@ -50,13 +51,28 @@ impl Viewer {
         let name = path.key.as_str();
         let scope = Scope::Listing(Some(name), Some("/"));
         let request = AccessRequest { action: action::LIST, mount: path.mount.as_str(), scope };
-        location.starts_with('/') && identity.authorize(&request, context, false).allowed
+        location.starts_with('/')
+            && identity.authorize(&request, context, false).allowed
+            && !identity.hides_others(&request, context)
+    }
+
+    /// Returns whether the viewer may list something in `mount`.
+    pub fn browses(&self, mount: &MountName) -> bool {
+        let Self::Named(identity, context) = self else { return self.is_owner() };
+        let scope = Scope::Listing(Some(""), Some("/"));
+        let request = AccessRequest { action: action::LIST, mount: mount.as_str(), scope };
+        identity.authorize(&request, context, false).allowed
     }
 
     /// Returns whether the viewer may see a mount's name. A snapshot is shown only to viewers who
     /// may list the entire snapshot.
     pub(crate) fn sees_mount(&self, mount: &MountRecord) -> bool {
         mount.kind != StoreKind::Snapshot || self.sees(&format!("/{}/", mount.name))
+    }
+
+    /// Returns `pin` without the name of its team, unless that is the viewer's to see.
+    pub fn redact_pin(&self, pin: PinReport) -> PinReport {
+        PinReport { share: pin.share.filter(|it| self.sees_key(it)), ..pin }
     }
 
     pub(crate) fn sees_key(&self, key: &str) -> bool {

@@ -32,11 +32,13 @@ pub(crate) struct IncomingData {
     pub(crate) ownership: Ownership,
     /// The segment being filled. Its resident sections are evicted last.
     pub(crate) growing: Option<IndexKey>,
+    /// The class of the data, if it is prefetched on a guess.
+    pub(crate) guess: Option<ClassNumber>,
 }
 
 impl IncomingData {
     /// Used when no data is being added, and the eviction only brings usage back under a limit.
-    pub(crate) const NONE: Self = Self { ownership: Ownership::Owned, growing: None };
+    pub(crate) const NONE: Self = Self { ownership: Ownership::Owned, growing: None, guess: None };
 }
 
 /// What a lookup tells the eviction policy.

@@ -49,7 +49,7 @@ pub use catalogue::{
 pub use content::{AccessKind, Ownership};
 pub use curve::{AccountCurve, MissRatioCurve, MissRatioSampler, SCALES, SegmentRead};
 pub use disks::{DIRECTORIES_MAX, dry_run::check_directories};
-pub use evict::{CacheSimulation, LoadKind};
+pub use evict::{CacheSimulation, Confidence, LoadKind};
 pub use index::{IndexKey, RecordIndex};
 pub use maintenance::inventory::UnaccountedDirectory;
 pub use options::{DirectoryOptions, PageStoreOptions, ScrubOptions};

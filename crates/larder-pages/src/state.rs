@@ -34,7 +34,7 @@ use crate::{
     content_lock::ContentLocks,
     disks::{backing, table::DirectoryTable},
     evict::LaneIndex,
-    fill::FillQueue,
+    fill::{FillQueue, FillTimes},
     page_set::PageSet,
     record::{SegmentRecord, marker_key},
     unflushed::UnflushedBytes,
@@ -89,6 +89,7 @@ pub(crate) struct SharedState {
     records: Cache<IndexKey, Arc<SegmentRecord>, RecordWeighter>,
     pub(crate) descriptors: Cache<Incarnation, Arc<OpenFile>>,
     pub(crate) content_locks: ContentLocks,
+    pub(crate) fill_times: FillTimes,
 }
 
 impl SharedState {
@@ -109,6 +110,7 @@ impl SharedState {
             records: Cache::with_weighter(records.max(1), record_bytes, RecordWeighter),
             descriptors: Cache::new(parts.descriptors_max),
             content_locks: ContentLocks::default(),
+            fill_times: FillTimes::default(),
         }
     }
 

@@ -27,7 +27,7 @@ use crate::{
     },
     content::{AccessKind, Ownership},
     disks::disk::ShutdownState,
-    evict::LoadKind,
+    evict::{Confidence, LoadKind},
     fill::{self, CloseMode, OnIdle, PutCallback, QueuedPage},
     lookup,
     maintenance::{
@@ -143,6 +143,12 @@ impl PageStore {
         })
     }
 
+    /// Returns how many bytes of `class` can be prefetched on a guess. That spares pins, other
+    /// classes of high priority, and the data that [`Confidence`] names.
+    pub fn room_for_guess(&self, class: ContentClass, confidence: Confidence) -> u64 {
+        self.shared.catalogue().room_for_guess(class, confidence)
+    }
+
     /// Returns the length of the cached prefix of `range` and of the gap after it. Does no disk
     /// I/O.
     pub fn cached_prefix(&self, content: FileContent, range: ByteRange) -> CachedPrefix {
@@ -160,6 +166,13 @@ impl PageStore {
     /// eviction policy is not updated.
     pub fn whole_file(&self, content: FileContent) -> Option<Extent> {
         whole_file::get(&self.shared, &self.whole_file_usage, content)
+    }
+
+    /// Returns the age of the oldest page in `file`, which is from [`Self::whole_file`], if this
+    /// process has written all of its pages and nothing else has changed it.
+    pub fn fill_age(&self, content: ContentId, file: &std::fs::File) -> Option<Duration> {
+        let begun = self.shared.fill_times.begun(content, file)?;
+        Some(self.shared.clock.elapsed().saturating_sub(begun))
     }
 
     /// Writes the queued pages on this thread. Returns whether there was work.

@@ -3,8 +3,9 @@
 //! that read the backing file without further lookups.
 //!
 //! A whole-file extent pins every segment of its content for as long as an application keeps it.
-//! These extents may therefore pin only a fraction of each directory in total. Beyond that
-//! fraction, the request returns `None` and the content is read through ordinary lookups.
+//! Together, these extents must therefore leave a reserve in each directory from which fills can
+//! evict. Beyond that, the request returns `None` and the content is read through ordinary lookups.
+//! A content counts once, however many extents it has.
 //!
 //! This module uses only lookup results and does not depend on the disk layout. A local file is an
 //! exact copy of a content if it has the same length and holds every part at its original offset.
@@ -14,60 +15,83 @@ use std::{
     collections::HashMap,
     fs::{self, File},
     os::fd::AsRawFd,
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 use larder_core::{ByteRange, Extent, FileContent, OpenFile, Result};
 use parking_lot::Mutex;
 
 use crate::{
-    RangePart, content::AccessKind, disks::backing, evict::LaneIndex, lookup, slab,
+    RangePart,
+    catalogue::{Catalogue, segment::ResidentContent},
+    content::{AccessKind, Incarnation},
+    disks::backing,
+    evict::LaneIndex,
+    lookup, slab,
     state::SharedState,
 };
 
-/// Whole-file extents may pin at most `1 / SHARE` of a directory's capacity.
-const SHARE: u64 = 4;
+/// The reserve for fills is the space that no pin rule protects, divided by this.
+const RESERVE_DIVISOR: u64 = 8;
 /// Maximum content length for a whole-file extent; its checksums alone take 8 MiB.
 const LENGTH_MAX: u64 = 64 << 30;
 
-/// Bytes pinned by whole-file extents, per directory.
+/// What whole-file extents pin.
 #[derive(Debug, Default)]
-pub(crate) struct WholeFileUsage(Mutex<HashMap<LaneIndex, u64>>);
+pub(crate) struct WholeFileUsage(Mutex<Reservations>);
+
+#[derive(Debug, Default)]
+struct Reservations {
+    bytes: HashMap<LaneIndex, u64>,
+    files: HashMap<Incarnation, Weak<WholeFileReservation>>,
+}
 
 /// The pins and the reservation that a whole-file extent holds until its last reader drops it.
 struct WholeFileGuard {
     _segments: Vec<Arc<dyn Any + Send + Sync>>,
-    _share: WholeFileReservation,
+    _share: Option<Arc<WholeFileReservation>>,
 }
 
 /// A reservation against a directory's limit for whole-file extents.
+#[derive(Debug)]
 struct WholeFileReservation {
     usage: Arc<WholeFileUsage>,
-    directory: LaneIndex,
-    bytes: u64,
+    content: ResidentContent,
 }
 
 impl WholeFileReservation {
+    /// Returns the reservation that `content` has, or else a new one if that is within `limit`.
     fn take(
         usage: &Arc<WholeFileUsage>,
-        directory: LaneIndex,
-        bytes: u64,
+        content: ResidentContent,
         limit: u64,
-    ) -> Option<Self> {
+    ) -> Option<Arc<Self>> {
         let mut held = usage.0.lock();
-        let held = held.entry(directory).or_default();
-        if *held + bytes > limit {
-            return None;
+        let listed = held.files.get(&content.incarnation).map(Weak::upgrade);
+        if let Some(Some(shared)) = listed {
+            return Some(shared);
         }
-        *held += bytes;
-        Some(Self { usage: Arc::clone(usage), directory, bytes })
+        // A reservation that is being dropped is still listed, and passes its bytes on.
+        if listed.is_none() {
+            let bytes = held.bytes.entry(content.directory).or_default();
+            if *bytes + content.length > limit {
+                return None;
+            }
+            *bytes += content.length;
+        }
+        let reservation = Arc::new(Self { usage: Arc::clone(usage), content });
+        held.files.insert(content.incarnation, Arc::downgrade(&reservation));
+        Some(reservation)
     }
 }
 
 impl Drop for WholeFileReservation {
     fn drop(&mut self) {
-        if let Some(held) = self.usage.0.lock().get_mut(&self.directory) {
-            *held = held.saturating_sub(self.bytes);
+        let ResidentContent { directory, incarnation, length, .. } = self.content;
+        let mut held = self.usage.0.lock();
+        if held.files.get(&incarnation).is_some_and(|it| it.strong_count() == 0) {
+            held.files.remove(&incarnation);
+            held.bytes.entry(directory).and_modify(|bytes| *bytes -= length);
         }
     }
 }
@@ -86,16 +110,28 @@ pub(crate) fn get(
     if lookup::presence(shared, content).bytes != length {
         return None;
     }
-    let (directory, limit) = {
+    let (found, limit) = {
         let mut catalogue = shared.catalogue();
-        let directory = catalogue.find_readable(id, length)?.directory;
-        (directory, catalogue.directory_mut(directory).quota.capacity() / SHARE)
+        let found = catalogue.find_readable(id, length)?;
+        let is_evictable = catalogue.classes.can_evict(found.class, 1);
+        (found, is_evictable.then(|| pin_limit(&mut catalogue, found.directory)))
     };
-    let share = WholeFileReservation::take(usage, directory, length, limit)?;
+    let share = match limit {
+        Some(limit) => Some(WholeFileReservation::take(usage, found, limit)?),
+        None => None,
+    };
     let parts = lookup::get(shared, content, ByteRange::new(0, length), AccessKind::Peek);
     let whole = join(parts, length, share)?;
     shared.catalogue().mark_exposed(id);
     Some(whole)
+}
+
+/// Returns how many of a directory's evictable bytes whole-file extents may pin.
+fn pin_limit(catalogue: &mut Catalogue, directory: LaneIndex) -> u64 {
+    let lanes = catalogue.classes.protected_lanes(directory);
+    let protected: u64 = lanes.map(|lane| catalogue.policy.weight(lane)).sum();
+    let evictable = catalogue.directory_mut(directory).quota.limit().saturating_sub(protected);
+    evictable - evictable / RESERVE_DIVISOR
 }
 
 /// Removes the content whose backing file is `file`, unless it is pinned. Returns whether it did.
@@ -115,7 +151,11 @@ pub(crate) fn give_up(shared: &SharedState, file: &File) -> Result<bool> {
 }
 
 /// Merges `parts` into one extent. Returns `None` unless they cover exactly one entire file.
-fn join(parts: Vec<RangePart>, length: u64, share: WholeFileReservation) -> Option<Extent> {
+fn join(
+    parts: Vec<RangePart>,
+    length: u64,
+    share: Option<Arc<WholeFileReservation>>,
+) -> Option<Extent> {
     let mut segments: Vec<Arc<dyn Any + Send + Sync>> = Vec::new();
     let mut checksums = Vec::new();
     let mut whole: Option<Arc<OpenFile>> = None;

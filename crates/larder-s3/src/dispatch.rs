@@ -277,7 +277,8 @@ fn check_auth_fields(headers: &HeaderMap, query: &Query) -> Result<(), ErrorRepl
         return Err(ErrorReply::bad_request(
             "InvalidRequest",
             "The authorization mechanism you have provided is not supported. \
-             Please use AWS4-HMAC-SHA256 (boto3: Config(signature_version='s3v4')).",
+             Please use AWS4-HMAC-SHA256 (boto3: Config(signature_version='s3v4'); \
+             the AWS CLI: aws configure set s3.signature_version s3v4).",
         ));
     }
     if let Some(expires) = query.get("X-Amz-Expires")

@@ -1,12 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Merges the configuration file, environment variables and flags into the effective configuration.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
 use larder_control::socket_path;
 use larder_core::{Error, MountName, MountPoint, Result};
@@ -16,10 +11,13 @@ use larder_ufs::location::redact_credentials;
 use toml::Value;
 
 use crate::{
-    config::{Capacity, Config, ConfigLayers, resolve_paths},
+    cache_argument::CacheArgument,
+    config::{Config, ConfigLayers, path_to_str, resolve_paths},
     global_arguments::{ArgSources, GlobalArgs},
+    launch_settings::LaunchSettings,
     output,
     override_arguments::Overrides,
+    state::CACHE,
     state_location::{MachineDirectory, base_directory},
 };
 
@@ -98,15 +96,28 @@ impl EffectiveConfig {
         let CommandLine { global, overrides, sources } = &*self.command_line;
         // A file at the default location that has disappeared is an error, not an empty file.
         let global = GlobalArgs { config: self.file.clone(), ..global.clone() };
-        Self::load(&global, overrides.as_ref(), sources)
+        let loaded = Self::load(&global, overrides.as_ref(), sources)?;
+        Ok(Self { command_line: Arc::clone(&self.command_line), ..loaded })
     }
 
     /// Makes sure that the default state directory is this machine's, before a server starts.
     pub fn claim_state(&mut self) -> Result<()> {
-        if self.config.general.state.is_none() {
-            self.state = MachineDirectory::in_home(USER_STATE)?.claim()?;
+        if self.config.general.state.is_none()
+            && MachineDirectory::in_home(USER_STATE)?.claim()? != self.state
+        {
+            *self = self.load_again()?;
         }
         Ok(())
+    }
+
+    /// Returns the options that all commands have.
+    pub(crate) fn global(&self) -> &GlobalArgs {
+        &self.command_line.global
+    }
+
+    /// Returns the settings of this process, which runs `larder up`.
+    pub(crate) fn launch_settings(&self) -> Result<LaunchSettings> {
+        LaunchSettings::of_this_process(self.global(), &self.command_line.sources)
     }
 
     /// Returns the FUSE mount point, if there is one.
@@ -281,41 +292,32 @@ fn apply_mounts_and_caches(
     }
     let mut caches = BTreeSet::new();
     for cache in &overrides.cache {
-        let values = cache_values(cache)?;
-        let path = values.first().map(|(_, path)| path.to_string());
-        if !caches.insert(path) {
+        let CacheArgument { directory, size } = cache.parse()?;
+        let directory = directory.map_or_else(|| default_cache(layers), Ok)?;
+        if !caches.insert(directory.clone()) {
             return Err(Error::invalid(format!(
                 "--cache {cache}: the directory is given twice; list it once, with its total size"
             )));
         }
+        let values = [("path", directory)].into_iter().chain(size.map(|it| ("size", it)));
+        let values = values.map(|(name, it)| (name, it.into())).collect();
         layers.add("cache", values, sources.source_of("cache"))?;
     }
     Ok(())
 }
 
+/// Returns the directory of a cache that is given only by its size.
+fn default_cache(layers: &ConfigLayers) -> Result<String> {
+    let named = layers.tables_of("")[0].explicit().remove("state");
+    let named = named.as_ref().and_then(Value::as_str).map(PathBuf::from);
+    let state = named.map_or_else(user_state_directory, Ok)?;
+    path_to_str(&state.join(CACHE)).map(str::to_owned)
+}
+
 /// Parses the `KEY=VALUE` of `--set`.
 fn mount_setting(argument: &str) -> Result<(&'static str, Value)> {
     let (name, value) = parse_mount_setting(argument)?;
-    let section = Config::SECTIONS.iter().find(|it| it.name == "mount");
-    let field = section.and_then(|it| it.field(&name));
-    Ok((field.expect("the setting has been parsed").name, value))
-}
-
-/// Parses `DIR` or `DIR:SIZE`. The text after the last colon is a size if it starts with a digit
-/// and contains no slash; any other colon is part of the directory name.
-fn cache_values(argument: &str) -> Result<Vec<(&'static str, Value)>> {
-    let split = argument.rsplit_once(':').filter(|(_, size)| {
-        size.starts_with(|first: char| first.is_ascii_digit()) && !size.contains('/')
-    });
-    let Some((path, size)) = split else { return Ok(vec![("path", Value::from(argument))]) };
-    size.parse::<Capacity>().map_err(|error| error.context(format!("--cache {argument}")))?;
-    Ok(vec![("path", Value::from(path)), ("size", Value::from(size))])
-}
-
-fn path_to_str(path: &Path) -> Result<&str> {
-    path.to_str().ok_or_else(|| {
-        Error::invalid(format!("path {} is not valid UTF-8; choose another", path.display()))
-    })
+    Ok((Config::mount_field(&name).expect("the setting has been parsed").name, value))
 }
 
 /// Returns this user's default configuration file, if it exists.
@@ -334,17 +336,4 @@ pub fn service_config_file(global: &GlobalArgs, sources: &ArgSources) -> Option<
 
 fn user_state_directory() -> Result<PathBuf> {
     Ok(MachineDirectory::in_home(USER_STATE)?.find())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::cache_values;
-
-    #[test]
-    fn a_colon_is_a_size_only_if_one_follows() {
-        assert_eq!(cache_values("/a:10GiB").unwrap().len(), 2);
-        assert_eq!(cache_values("/a:b").unwrap().len(), 1);
-        assert_eq!(cache_values("/a").unwrap().len(), 1);
-        assert!(cache_values("/a:10parsec").is_err(), "an unknown unit is an error");
-    }
 }

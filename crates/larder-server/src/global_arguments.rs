@@ -29,6 +29,11 @@ pub struct GlobalArgs {
 pub struct ArgSources(ArgMatches);
 
 impl ArgSources {
+    /// Returns the arguments of the command, such as those of `up`.
+    pub(crate) fn of_subcommand(&self) -> Option<&ArgMatches> {
+        self.0.subcommand().map(|(_, matches)| matches)
+    }
+
     /// Returns the source of the argument `id`.
     pub fn source_of(&self, id: &str) -> ConfigSource {
         let mut matches = &self.0;

@@ -6,6 +6,7 @@
 //! | `up` | starts, reloads, restarts and stops the server |
 //! | `config`, `effective` | the settings, and their values after all layers are applied |
 //! | `global_arguments`, `override_arguments`, `server_arguments` | the flags that it reads |
+//! | `cache_argument`, `launch_settings` | one of those flags; all, as a node remembers them |
 //! | `state`, `state_location`, `credentials` | its local files |
 //! | `machine`, `diagnosis` | the limits of the machine, and the checks of it and of the stores |
 //! | `bench` | measures reads and writes for `larder bench` |
@@ -15,12 +16,14 @@
 //! configuration as the server would.
 
 pub mod bench;
+pub mod cache_argument;
 pub mod config;
 pub mod credentials;
 pub mod diagnosis;
 pub mod effective;
 pub mod exit;
 pub mod global_arguments;
+pub mod launch_settings;
 pub mod logging;
 pub mod machine;
 pub mod max_delete;

@@ -22,9 +22,9 @@ pub struct Overrides {
     /// repeated.
     #[arg(long, value_name = "KEY=VALUE", requires = "mount", help_heading = OVERRIDES)]
     pub set: Vec<String>,
-    /// Cache directory and its maximum size, such as /fast/cache:100GiB or /fast/cache:80%.
+    /// Cache directory, its maximum size or both, such as /fast/cache, 100GiB or /fast/cache:80%.
     /// Replaces the configured cache directories. May be repeated.
-    #[arg(long, value_name = "DIR[:SIZE]", help_heading = OVERRIDES)]
+    #[arg(long, value_name = "DIR:SIZE", help_heading = OVERRIDES)]
     pub cache: Vec<String>,
     /// Disk space to keep free, in percent. Large FUSE writes fail rather than use it, and the
     /// cache keeps another 5% free.

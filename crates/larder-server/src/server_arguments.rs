@@ -12,7 +12,7 @@ pub struct Up {
     #[command(flatten)]
     pub overrides: Overrides,
     /// Run in the background. Returns when the server is ready, or with the reason why it is not.
-    /// The log goes to output.log in the state directory.
+    /// It is started again if it dies. The log goes to output.log in the state directory.
     #[arg(long, short, aliases = ["daemon", "background"], overrides_with = "detach")]
     pub detach: bool,
     /// Be the server of --detach: leave the session, and probe the stores before serving.

@@ -32,6 +32,8 @@ pub(crate) const OUTPUT: &str = "output.log";
 const WORKER_ID: &str = "worker-id";
 /// File that records the missing capabilities detected for each store.
 pub const STORES: &str = "stores.json";
+/// The default cache directory.
+pub(crate) const CACHE: &str = "cache";
 /// Directory for background job state.
 pub(crate) const JOBS: &str = "jobs";
 /// Directory where files written through FUSE wait to be uploaded.

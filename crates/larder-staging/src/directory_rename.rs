@@ -266,8 +266,7 @@ impl Staging {
         });
         removals.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
         self.remove_markers(caller, removed, kept).await?;
-        journal.remove();
-        Ok(())
+        journal.complete()
     }
 
     /// Like [`Staging::finish_rename`], under a claim of its own and with Larder's rights.

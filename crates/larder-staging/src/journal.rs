@@ -13,15 +13,20 @@ use std::{
     fs,
     io::Write,
     path::PathBuf,
+    sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
 
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_client::write::Receipt;
 use larder_core::{FileStatus, Key, Path, Result, UnixMillis, Validator};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::staging::{Staging, failed, remove};
+use crate::{
+    draft::Draft,
+    staging::{Staging, failed, remove},
+};
 
 /// The file extension of a journal entry.
 const EXTENSION: &str = "rename";
@@ -55,14 +60,19 @@ pub(crate) struct ReceiptRecord {
 
 /// The journal file of one directory rename.
 #[derive(Debug)]
-pub struct RenameJournal(PathBuf);
+pub struct RenameJournal {
+    path: PathBuf,
+    /// The drafts that the rename has moved. Until their records have the new paths, recovery takes
+    /// those from the journal.
+    moved: Mutex<Vec<Weak<Draft>>>,
+}
 
 impl Staging {
     /// Journals a rename before it starts.
     ///
     /// Fails if the journal cannot be written to the staging disk.
     pub fn journal_rename(&self, rename: &DirectoryRename) -> Result<RenameJournal> {
-        let journal = RenameJournal(self.new_path().with_extension(EXTENSION));
+        let journal = RenameJournal::at(self.new_path().with_extension(EXTENSION));
         journal.put(rename)?;
         journal.touch(self.now());
         Ok(journal)
@@ -79,9 +89,9 @@ impl Staging {
                 // The rename waits until its mount points to the same store again.
                 Some(DirectoryRename { location: Some(own), from, .. })
                     if self.location_of(&from).is_some_and(|it| it != own) => {}
-                Some(rename) => unfinished.push((RenameJournal(path), rename)),
+                Some(rename) => unfinished.push((RenameJournal::at(path), rename)),
                 // The journal was only partly written, so the rename had not started.
-                None => RenameJournal(path).remove(),
+                None => RenameJournal::at(path).remove(),
             }
         }
         Ok(unfinished)
@@ -96,13 +106,17 @@ pub(crate) fn renames_in(staging: &std::path::Path) -> impl Iterator<Item = Dire
 }
 
 impl RenameJournal {
+    fn at(path: PathBuf) -> Self {
+        Self { path, moved: Mutex::default() }
+    }
+
     /// Atomically records the state of the rename.
     ///
     /// Fails if the journal cannot be written to the staging disk.
     pub fn put(&self, rename: &DirectoryRename) -> Result<()> {
-        let text = serde_json::to_vec(rename).map_err(|error| failed(&self.0, error.into()))?;
-        let put = AtomicFile::new(&self.0, Durability::Unsynced).write(text);
-        put.map_err(|error| failed(&self.0, error))
+        let text = serde_json::to_vec(rename).map_err(|error| failed(&self.path, error.into()))?;
+        let put = AtomicFile::new(&self.path, Durability::Unsynced).write(text);
+        put.map_err(|error| failed(&self.path, error))
     }
 
     /// Appends the receipt for the file `key`. Errors are ignored: without its receipt, a copy is
@@ -120,14 +134,14 @@ impl RenameJournal {
         // The line begins with its break, which ends one that was cut short.
         let line = format!("\n{}", serde_json::to_string(&record).unwrap_or_default());
         let file =
-            fs::File::options().append(true).create(true).open(self.0.with_extension(RECEIPTS));
+            fs::File::options().append(true).create(true).open(self.path.with_extension(RECEIPTS));
         let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
         self.touch(now);
     }
 
     /// Returns the last receipt of each original.
     pub(crate) fn receipts(&self) -> HashMap<Key, ReceiptRecord> {
-        let text = fs::read(self.0.with_extension(RECEIPTS)).unwrap_or_default();
+        let text = fs::read(self.path.with_extension(RECEIPTS)).unwrap_or_default();
         let lines = text.split(|byte| *byte == b'\n');
         let records = lines.filter_map(|line| serde_json::from_slice::<ReceiptRecord>(line).ok());
         records.map(|record| (record.key.clone(), record)).collect()
@@ -136,17 +150,32 @@ impl RenameJournal {
     /// Updates the journal's modification time to show that the rename is still in progress. Errors
     /// are ignored: at worst, a rollback after a crash leaves some copied files behind.
     pub(crate) fn touch(&self, now: SystemTime) {
-        let _ = fs::File::open(&self.0).and_then(|journal| journal.set_modified(now));
+        let _ = fs::File::open(&self.path).and_then(|journal| journal.set_modified(now));
     }
 
     /// Returns when the rename was last known to be in progress.
     pub(crate) fn touched(&self) -> Option<SystemTime> {
-        fs::metadata(&self.0).and_then(|journal| journal.modified()).ok()
+        fs::metadata(&self.path).and_then(|journal| journal.modified()).ok()
+    }
+
+    /// Notes that the rename has given `draft` a new path.
+    pub fn add_moved(&self, draft: &Arc<Draft>) {
+        self.moved.lock().push(Arc::downgrade(draft));
+    }
+
+    /// Writes the records of the moved drafts, and then removes the journal.
+    ///
+    /// Fails if the staging disk does. The journal then stays.
+    pub(crate) fn complete(&self) -> Result<()> {
+        let moved = Vec::from_iter(self.moved.lock().iter().filter_map(Weak::upgrade));
+        moved.iter().try_for_each(|draft| draft.record_metadata())?;
+        self.remove();
+        Ok(())
     }
 
     /// Ends the rename, so that no later process finishes it or rolls it back.
     pub fn remove(&self) {
-        remove(&self.0.with_extension(RECEIPTS));
-        remove(&self.0);
+        remove(&self.path.with_extension(RECEIPTS));
+        remove(&self.path);
     }
 }

@@ -99,7 +99,8 @@ pub use metadata_change::EarlierMetadata;
 pub use metadata_limit::has_room_for_xattrs;
 pub use own_upload::has_same_content;
 pub use queue::{
-    NameChange, Order, Sender, TurnKind, is_marker, is_marker_by_name, is_table_commit,
+    MetadataUpdate, NameChange, Order, Sender, TurnKind, UpdateListener, is_marker,
+    is_marker_by_name, is_table_commit,
 };
 pub use recover::Recovery;
 pub use refusal::WriteRefusal;

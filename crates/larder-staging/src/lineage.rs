@@ -145,6 +145,21 @@ impl Lineage {
         }
     }
 
+    /// Records the lineage of `source` in the `attributes` of its copy onto itself. `is_followed`
+    /// says whether other nodes follow the edits of the file.
+    pub fn keep_in_update(
+        uri: &str,
+        source: &FileStatus,
+        attributes: &mut Attributes,
+        is_followed: bool,
+    ) {
+        let lineage = Self::of(uri, source);
+        lineage.apply_to(uri, attributes);
+        if is_followed {
+            lineage.apply_to_update(uri, attributes);
+        }
+    }
+
     /// Follows [`Lineage::apply_to`] for a copy of a file onto itself. That may change the
     /// version, so a file without edits needs a record too, if there is room for one.
     pub fn apply_to_update(self, uri: &str, attributes: &mut Attributes) {

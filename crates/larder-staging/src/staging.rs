@@ -40,7 +40,7 @@ use tokio::runtime;
 use crate::{
     lineage::EditLog,
     mount_journal::MountJournal,
-    queue::{Losses, QueuePlace, QueuedNames, UploadQueues},
+    queue::{Losses, QueuePlace, QueuedNames, UpdateListener, UploadQueues},
     sparse::{RANGES, RangeMap, log_of},
 };
 
@@ -73,6 +73,7 @@ pub struct Staging {
     pub(crate) copies: ReaderCopies,
     pub(crate) queues: UploadQueues,
     pub(crate) names: QueuedNames,
+    pub(crate) update_listener: OnceLock<Weak<dyn UpdateListener>>,
     pub(crate) losses: Losses,
     /// Records all drafts.
     pub journal: MountJournal,
@@ -168,6 +169,7 @@ impl Staging {
         Ok(Self {
             queues: UploadQueues::default(),
             names: QueuedNames::default(),
+            update_listener: OnceLock::new(),
             losses: Losses::read(&directory),
             directory,
             filesystem,

@@ -66,7 +66,12 @@ pub fn bucket_uri(name: &str) -> String {
 
 /// Returns whether `uri` refers to a store that is accessed through the S3 API.
 pub fn is_s3(uri: &str) -> bool {
-    uri.starts_with(ALL_BUCKETS)
+    without_s3_scheme(uri).is_some()
+}
+
+/// Hadoop's scheme names the same location.
+fn without_s3_scheme(uri: &str) -> Option<&str> {
+    uri.strip_prefix("s3://").or_else(|| uri.strip_prefix("s3a://"))
 }
 
 /// Returns the bucket and key prefix of an S3 URI.
@@ -93,7 +98,7 @@ pub fn redact_credentials(address: &str) -> String {
 
 impl MountUri {
     pub(crate) fn parse(uri: &str) -> Result<Self> {
-        if let Some(rest) = uri.strip_prefix("s3://") {
+        if let Some(rest) = without_s3_scheme(uri) {
             return Self::parse_s3(uri, rest);
         }
         if let Some(rest) = uri.strip_prefix("file://") {

@@ -49,6 +49,10 @@ impl Vfs {
             server.start();
         }
         self.resume_queues();
+        if self.context.is_adopted {
+            let holding = Arc::clone(&self.versions).hold_adopted_backings();
+            TaskKind::Recovery.spawn_on(&self.context.runtime, holding);
+        }
         if let Some(recovery) = recovery {
             TaskKind::Recovery
                 .spawn_on(&self.context.runtime, Arc::clone(self).finish_recovery(recovery));

@@ -30,8 +30,9 @@ pub trait Kernel: Debug + Send + Sync {
     /// Writes back and drops the cached pages of an inode, also those that are mapped. Blocks.
     fn drop_pages(&self, inode: u64);
 
-    /// Puts a byte into the page cache, which raises the cached length to include it. Blocks.
-    fn store_byte(&self, inode: u64, offset: u64, byte: u8);
+    /// Puts `bytes` into the page cache, which raises the cached length to include them. Returns
+    /// whether the kernel took them. Blocks.
+    fn store(&self, inode: u64, offset: u64, bytes: &[u8]) -> bool;
 
     /// Returns whether the kernel can read files directly.
     fn supports_passthrough(&self) -> bool;

@@ -15,7 +15,8 @@ impl ChangeListener for Vfs {
     fn on_replaced(&self, path: &Path, previous: &FileStatus) {
         self.versions.apply_change(path);
         let number = self.names.inodes.number(&Inode::File(path.clone(), previous.clone()));
-        if self.names.inodes.get(number).is_some() {
+        // The mount's own update must not cost the inode its number and its change time.
+        if self.names.inodes.get(number).is_some() && !self.names.is_update_queued(path) {
             self.caches.kernel.prune(&[number]);
         }
     }

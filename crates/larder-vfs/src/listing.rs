@@ -58,6 +58,8 @@ pub(crate) struct ListingWindow {
     /// The position of the first entry.
     pub(crate) start: u64,
     pub(crate) page: DirectoryPage,
+    /// Whether the page's small objects were checked for being links or special files.
+    pub(crate) has_all_types: bool,
     /// When the page was requested, on the monotonic clock.
     fetched: Duration,
 }
@@ -85,7 +87,7 @@ impl ListingWindow {
             .collect::<Option<_>>()?;
         let (start, (entries, next)) = JournalField::decode(input)?;
         let page = DirectoryPage { entries, next, age: RESTORED_AGE };
-        Some(Self { extra, start, page, fetched: Duration::ZERO })
+        Some(Self { extra, start, page, has_all_types: false, fetched: Duration::ZERO })
     }
 
     fn end(&self) -> u64 {
@@ -174,7 +176,7 @@ impl OpenDirectory {
             page.next = fetched.next;
             has_more = page.next.is_some() && page.entries.len() == old.page.entries.len();
         }
-        let window = ListingWindow { extra, start: old.start, page, fetched: old.fetched };
+        let window = ListingWindow { extra, page, has_all_types: false, ..*old };
         moved.set_window(&vfs.context.journal, Some(Arc::new(window)));
         Ok(moved)
     }
@@ -250,6 +252,7 @@ impl OpenDirectory {
     ) -> Result<ListingWindow> {
         let filesystem = &vfs.namespace.filesystem;
         let fetched = filesystem.clock().elapsed();
+        let mut has_all_types = true;
         let mut page = match &self.directory {
             Some(directory) if vfs.names.is_directory_queued(directory) => DirectoryPage::default(),
             Some(directory) => {
@@ -259,7 +262,8 @@ impl OpenDirectory {
                 let mut page = filesystem.entries(&current_grant(), directory, token).await?;
                 page.entries.retain(|it| !removed.contains(&it.name));
                 vfs.resolver.prefetcher.prefetch_listings(directory, is_first, &page);
-                vfs.namespace.detect_symlinks(directory, page).await
+                has_all_types = vfs.namespace.detect_types(directory, &mut page).await;
+                page
             }
             None => mounts(filesystem),
         };
@@ -270,7 +274,7 @@ impl OpenDirectory {
                 matches!(it.node, Node::Directory),
             )
         });
-        Ok(ListingWindow { extra, start, page, fetched })
+        Ok(ListingWindow { extra, start, page, has_all_types, fetched })
     }
 }
 

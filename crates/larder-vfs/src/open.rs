@@ -126,6 +126,7 @@ impl Vfs {
             && let Some(path) = self.names.path_of(number)
         {
             Box::pin(self.names.recall(UploadScope::Name(&path))).await?;
+            Box::pin(self.names.wait_for_update(&path)).await?;
         }
         if self.is_retrying(request) {
             Box::pin(self.follow_if_bound(request, number)).await?;
@@ -231,20 +232,33 @@ impl Vfs {
                 self.admit_reader(opening, inode, request, flags, start).await?
             }
         };
-        let path = opening.stored.handle.path();
-        if opening.stored.handle.status().length > SMALL_FILE_MAX {
-            // After an earlier open, the kernel may serve all reads from its own cache.
-            if self.names.inodes.record_open(number) {
-                self.namespace.confirm_version(&opening.stored.handle).await?;
-            }
-        } else if !self.names.inodes.has_pages(number) || filesystem.is_writable(&path.mount) {
+        let stored = Arc::clone(&opening.stored);
+        let path = stored.handle.path();
+        let is_small = stored.handle.status().length <= SMALL_FILE_MAX;
+        // After an earlier open, the kernel may serve all reads from its own cache.
+        let was_read = match is_small {
+            true => self.names.inodes.has_pages(number),
+            false => !self.names.inodes.record_open(number),
+        };
+        if !is_small && !was_read {
+            self.namespace.confirm_version(&stored.handle).await?;
+        } else if is_small && (!was_read || filesystem.is_writable(&path.mount)) {
             self.handles.files.hold_if_small(&opening).await?;
         }
+        // A push could undo the edit of another node.
+        let may_follow = self.coordinator.follows_edits() && !self.namespace.is_immutable(path);
+        let data = match may_follow || flags.contains(OFlags::DIRECT) {
+            true => None,
+            false => self.handles.files.data_to_push(&opening, was_read).await,
+        };
         let handle = request.id.number();
         let backing = opening.confirm(handle);
         let keeps_cache = backing.is_none()
             && self.names.keeps_cache(number)
                 & !self.handles.files.declined.take(number, || filesystem.clock().elapsed());
+        if let Some(data) = data.filter(|_| keeps_cache) {
+            self.handles.files.push(number, stored.handle.status(), &data);
+        }
         Ok(Opened { handle, needs_flush: false, keeps_cache, backing })
     }
 

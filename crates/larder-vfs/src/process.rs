@@ -23,7 +23,10 @@
 use std::{
     fs,
     io::{self, BufRead, BufReader, ErrorKind, Read},
-    sync::Once,
+    sync::{
+        Once,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
@@ -51,6 +54,8 @@ const EXIT_CODE_FIELD: usize = 52;
 
 /// Maximum number of descriptors inspected per process.
 const DESCRIPTORS_MAX: usize = 65_536;
+/// How many descriptors are tried before a process's are listed.
+const NEXT_DESCRIPTORS: usize = 4;
 /// Maximum number of children inspected per thread, newest first.
 const CHILDREN_MAX: usize = 16;
 
@@ -192,8 +197,28 @@ impl ProcessTask {
     }
 
     /// Returns whether this task has the file with this name, inode and device open for writing.
-    pub(crate) fn has_descriptor(self, name: &str, inode: u64, device: &str) -> io::Result<bool> {
+    ///
+    /// `last_found` is the previous search's result. A child closes its inherited descriptors in
+    /// ascending order, so the numbers that follow it are tried before a full scan.
+    pub(crate) fn has_descriptor(
+        self,
+        name: &str,
+        inode: u64,
+        device: &str,
+        last_found: &AtomicU32,
+    ) -> io::Result<bool> {
+        let is_match = |number: &str| {
+            let is_match = self.is_descriptor_of(number, name, inode, device)?;
+            if is_match {
+                last_found.store(number.parse().unwrap_or(0), Ordering::Relaxed);
+            }
+            io::Result::Ok(is_match)
+        };
         let search = || {
+            let mut next = (last_found.load(Ordering::Relaxed) + 1..).take(NEXT_DESCRIPTORS);
+            if next.any(|number| is_match(&number.to_string()).unwrap_or(false)) {
+                return Ok(true);
+            }
             // From Linux 5.14 on, the right to trace is enough for `fdinfo`, but not for `fd`.
             let listing = with_proc_rights(|| fs::read_dir(format!("/proc/{}/fdinfo", self.0)))?;
             for (count, entry) in listing.enumerate() {
@@ -201,7 +226,7 @@ impl ProcessTask {
                     return Err(io::Error::other("the process has too many descriptors"));
                 }
                 let number = entry?.file_name();
-                match self.is_descriptor_of(&number.to_string_lossy(), name, inode, device) {
+                match is_match(&number.to_string_lossy()) {
                     Ok(false) => {}
                     // The descriptor was closed after it had been listed.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -493,8 +518,9 @@ mod tests {
 
     #[test]
     fn only_a_process_that_is_gone_has_no_files() {
-        let checks =
-            |task: ProcessTask| [task.has_descriptor("a", 7, "0:9"), task.has_mapping("a", 7)];
+        let checks = |task: ProcessTask| {
+            [task.has_descriptor("a", 7, "0:9", &AtomicU32::new(0)), task.has_mapping("a", 7)]
+        };
         assert!(checks(ProcessTask(0)).iter().all(|it| it.as_ref().is_err_and(is_denied)));
         let above_pid_max = ProcessTask(1 << 30);
         assert!(checks(above_pid_max).iter().all(|it| matches!(it, Ok(false))));

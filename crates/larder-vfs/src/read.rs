@@ -73,6 +73,9 @@ impl Vfs {
             }
             DataSource::Stored(file) => file,
         };
+        if let Some(open) = open.as_ref().filter(|_| is_buffered) {
+            self.handles.files.record_buffered_read(open);
+        }
         if let Some(open) = &open
             && !open.has_reserve()
             && let Some((bytes, is_cached)) = open.read_held(offset, length, is_buffered)

@@ -8,11 +8,12 @@ use larder_core::{Error, ErrorKind, Path, Result};
 
 use crate::{
     directories::{SUBDIRECTORIES_MAX, TimeSource},
-    inodes::{Entry, Inode, Stat, parent_directory},
+    inodes::{Entry, Inode, InodeKind, Stat, parent_directory},
     listing::{DOTS, ListingWindow, OpenDirectory},
     refusal::outdated_name,
     rename_locks::{Intent, LockGuard},
     request::Request,
+    store::may_hide_type,
     vfs::Vfs,
 };
 
@@ -110,13 +111,24 @@ struct ReaddirEntry {
 }
 
 impl ReaddirPage {
-    /// Calls `add` with the name, the next position and the attributes of each entry, until it
-    /// returns `true` because the reply is full.
-    pub fn fill(&self, mut add: impl FnMut(&str, u64, &Stat) -> bool) {
-        self.entries().any(|it| add(&it.name, it.next_position, &self.stat(&it.inode)));
+    /// Returns whether the type of every entry is known.
+    pub fn has_all_types(&self) -> bool {
+        self.window.has_all_types
     }
 
-    /// Like [`Self::fill`], but the kernel gets a reference to each inode, except for `.` and `..`.
+    /// Calls `add` with the name, the next position, the inode number and the known type of each
+    /// entry, until it returns `true` because the reply is full.
+    pub fn fill(&self, mut add: impl FnMut(&str, u64, u64, Option<InodeKind>) -> bool) {
+        self.entries().any(|it| {
+            let is_known = self.has_all_types()
+                || !matches!(&it.inode, Inode::File(_, status) if may_hide_type(status));
+            let stat = self.stat(&it.inode);
+            add(&it.name, it.next_position, stat.inode, is_known.then_some(stat.kind))
+        });
+    }
+
+    /// Like [`Self::fill`], with attributes, for a page that has all types. The kernel gets a
+    /// reference to each inode, except for `.` and `..`.
     pub fn fill_with_lookups(&self, mut add: impl FnMut(&str, u64, &Entry) -> bool) {
         for ReaddirEntry { name, next_position, inode, ttl } in self.entries() {
             let is_dot = next_position <= DOTS;

@@ -101,11 +101,11 @@ impl Vfs {
     }
 
     fn turn_away(&self, request: Request, number: u64) -> Error {
-        self.caches.record_lookup(request, number);
         // The kernel retries only once, so that lookup must get no lease that could be revoked.
         if let Some(path) = self.names.inodes.get(number).and_then(|it| it.file_path()) {
             self.versions.apply_change(&path);
         }
+        self.caches.record_lookup(request, number);
         Error::stale("the name that the kernel has cached may lead to another file by now")
     }
 }

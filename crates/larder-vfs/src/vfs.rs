@@ -61,6 +61,9 @@ impl Vfs {
         let foundation = Foundation::new(&parts)?;
         let caches = KernelCaches::new(&foundation, parts.kernel);
         let versions = Versions::new(&foundation, &caches);
+        if let Some(drafts) = &foundation.names.drafts {
+            drafts.staging.set_update_listener(&versions);
+        }
         let locks = FileLocks::new(&foundation, &caches, &versions, Arc::clone(&parts.locks));
         parts.locks.add_mount(&(Arc::clone(&locks) as _));
         let resolver = Resolver::new(&foundation, &caches, &versions);

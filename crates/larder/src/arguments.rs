@@ -142,7 +142,7 @@ pub(crate) enum Command {
     },
     /// Show how much of a file or directory is cached, and why.
     Explain(Explain),
-    /// List or release the pins that `larder load --pin` has made.
+    /// List or release the pins that loads and rules have made.
     Pins(crate::cache_arguments::PinsArgs),
     /// List or change quotas, priorities and other rules for directories.
     Rules {

@@ -44,7 +44,7 @@ pub(crate) struct PinsArgs {
 /// Manage the rules of the cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RulesCommand {
-    /// Set the rule for a directory on all nodes, in place of its earlier one.
+    /// Set the rule for a directory on all nodes. It keeps the settings that are not named.
     Set(RuleArgs),
     /// Remove a rule that a command has set.
     Remove(crate::arguments::PathArg),
@@ -53,7 +53,7 @@ pub(crate) enum RulesCommand {
 /// A rule. Its sizes are for the whole cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RuleArgs {
-    /// The directory. The settings that are not named come from the rules above it.
+    /// The directory. The settings that its rule lacks come from the rules above it.
     pub(crate) path: String,
     /// The most that the cluster caches of its files, apart from replicas in unused space.
     #[arg(long, value_name = "SIZE")]
@@ -78,9 +78,27 @@ pub(crate) struct RuleArgs {
     /// Make each close wait for the store, even if write-back is chosen for a directory above.
     #[arg(long, conflicts_with = "write_back")]
     pub(crate) no_write_back: bool,
-    /// Give the settings that are not named their defaults, and count its files against no share.
+    /// Give the settings that the rule lacks their defaults, and count its files against no share.
     #[arg(long)]
     pub(crate) no_inherit: bool,
+    /// Take a setting out of the rule. May be repeated.
+    #[arg(long, value_name = "SETTING")]
+    pub(crate) unset: Vec<RuleSetting>,
+}
+
+/// A setting of a rule, by the name of its flag.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub(crate) enum RuleSetting {
+    Quota,
+    Pin,
+    Priority,
+    Ttl,
+    NoCache,
+    Freshness,
+    StaleIfError,
+    #[value(alias = "no-write-back")]
+    WriteBack,
+    NoInherit,
 }
 
 /// The settings of a rule about the metadata of its files.

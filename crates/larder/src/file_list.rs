@@ -3,6 +3,7 @@
 //! `find` or by an editor on any platform.
 
 use std::{
+    collections::HashSet,
     fs::File,
     io::{self, Read},
     path::Path,
@@ -10,14 +11,22 @@ use std::{
 
 use larder_control::JobBody;
 use larder_core::ByteSize;
-use larder_server::exit::{CliError, CliResult};
+use larder_server::{
+    exit::{CliError, CliResult},
+    output,
+};
 
 /// Maximum size of a list: half the request limit, because names grow when encoded as JSON.
 const BYTES_MAX: u64 = JobBody::BYTES_MAX as u64 / 2;
 
 /// Reads the names from a `--files-from` list.
 pub(crate) fn read(list: &Path) -> CliResult<Vec<String>> {
-    read_with(list, |bytes| names(bytes).map_err(str::to_owned))
+    let names = read_with(list, |bytes| names(bytes).map_err(str::to_owned))?;
+    if let Some(name) = names.iter().find(|it| it.trim() != *it) {
+        let list = list.display();
+        output::warning(format!("{list}: the space at either end of {name:?} is part of the name"));
+    }
+    Ok(names)
 }
 
 /// Reads the patterns from an `--exclude-from` list.
@@ -75,7 +84,14 @@ fn patterns(bytes: &[u8]) -> Result<Vec<String>, String> {
 }
 
 fn names(bytes: &[u8]) -> Result<Vec<String>, &'static str> {
-    let names = lines(bytes)?.filter(|line| !matches!(line.trim(), "" | "./" | "/"));
+    let lines = Vec::from_iter(lines(bytes)?);
+    // `find .` starts with a dot, and prints each directory without a slash.
+    let found = if lines.first() == Some(&".") { &lines[..] } else { &[] };
+    let directories: HashSet<&str> =
+        found.iter().filter_map(|it| Some(it.rsplit_once('/')?.0)).collect();
+    let is_name =
+        |it: &&str| !matches!(it.trim(), "" | "." | "./" | "/") && !directories.contains(it);
+    let names = lines.iter().copied().filter(is_name);
     let names: Vec<String> = names.map(str::to_owned).collect();
     if names.is_empty() { Err("the list is empty; expected one name per line") } else { Ok(names) }
 }
@@ -97,6 +113,7 @@ mod tests {
     fn file_lists_accept_any_line_ending_but_only_utf8() {
         let read = names("\u{feff}./a b\r\n\r\n/d/é\r#c".as_bytes());
         assert_eq!(read.expect("a list"), ["./a b", "/d/é", "#c"]);
+        assert_eq!(names(b".\n./d\n./d/e\n./d/e/f\n./g\n").expect("a list"), ["./d/e/f", "./g"]);
         for wrong in [&b"\xff\xfea\0"[..], b"a\0b\0", b"caf\xe9", b" \n"] {
             assert!(names(wrong).is_err(), "{wrong:?}");
         }

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use larder_core::ByteSize;
 use larder_settings::HumanDuration;
 
@@ -19,8 +19,8 @@ pub(crate) enum KeysCommand {
         #[arg(long, value_name = "FILE")]
         credentials: Option<PathBuf>,
     },
-    /// Change a key's policy or limits.
-    Set(KeyArgs),
+    /// Change a key's rights or limits, and keep the rest.
+    Set(SetKeyArgs),
     /// List all keys, with their use of the cache, hits, cost and waits in the last day.
     List,
     /// Show a key and its policy.
@@ -61,8 +61,26 @@ pub(crate) enum KeysCommand {
     },
 }
 
+/// Arguments of `keys set`.
+#[derive(Debug, Args)]
+pub(crate) struct SetKeyArgs {
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
+    /// Keep the key's other directories beside those of --read and --write.
+    #[arg(long, conflicts_with_all = ["only", "policy"])]
+    pub(crate) add: bool,
+    /// Take away all rights but those of --read and --write.
+    #[arg(long, requires = "directories")]
+    pub(crate) only: bool,
+    /// Take away the rights to this directory and those below it, and keep the others. May be
+    /// repeated.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["only", "policy"])]
+    pub(crate) revoke: Vec<String>,
+}
+
 /// A key's policy and limits. Limits apply per node; 0 means unlimited.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("directories").args(["read", "write"]).multiple(true))]
 pub(crate) struct KeyArgs {
     /// Name of the key.
     pub(crate) name: String,
@@ -70,11 +88,11 @@ pub(crate) struct KeyArgs {
     /// authorization to their store.
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
-    /// Accept a Deny that names a mount which this node does not have, such as one that comes
-    /// later.
+    /// Accept a Deny or a directory that names a mount which this node does not have, such as one
+    /// that comes later.
     #[arg(long)]
     pub(crate) allow_unknown_mounts: bool,
-    /// Allow reading and listing below this directory. May be repeated. Replaces the policy.
+    /// Allow reading and listing below this directory. May be repeated.
     #[arg(long, value_name = "PATH", conflicts_with = "policy")]
     pub(crate) read: Vec<String>,
     /// Like --read, but also allow writing, moving and removing.

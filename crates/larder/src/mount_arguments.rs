@@ -20,9 +20,9 @@ pub(crate) struct MountArgs {
     /// Existing, empty directory in which its files appear.
     #[arg(value_name = "DIR")]
     directory: Option<PathBuf>,
-    /// Options as in fstab, separated by commas: `ro`, `allow_other`, `uid=N`, `gid=N`,
-    /// `write_back`, `cache=DIR[:SIZE]`, `config=FILE`, and any setting of a mount, such as
-    /// `endpoint=URL`, `profile=NAME` or `anonymous`.
+    /// Options as in fstab, separated by commas: `ro`, `allow_other`, `uid=USER`, `gid=GROUP`,
+    /// `write_back`, `cache=SIZE`, `cache=DIR[:SIZE]`, `config=FILE`, and any setting of a mount,
+    /// such as `endpoint=URL`, `profile=NAME` or `anonymous`.
     #[arg(short, long, value_name = "LIST")]
     options: Vec<String>,
     /// Ignore unknown options, as `mount -s` does.
@@ -87,7 +87,7 @@ pub(crate) enum MountCommand {
         #[command(flatten)]
         settings: MountSettings,
     },
-    /// Change a mount that was added by a command.
+    /// Change a mount that no running node's configuration defines.
     Set {
         /// Name of the mount.
         name: String,
@@ -99,7 +99,7 @@ pub(crate) enum MountCommand {
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
     },
-    /// Remove a mount that was added by a command. Nothing is deleted from its store.
+    /// Remove a mount that no running node's configuration defines. Its files stay in the store.
     Remove {
         /// Name of the mount.
         name: String,

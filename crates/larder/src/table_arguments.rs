@@ -29,14 +29,14 @@ pub(crate) struct LoadArgs {
     /// End the pin after this time, such as 7d.
     #[arg(long = "for", value_name = "TIME", requires = "pin", help_heading = None::<&str>)]
     pin_time: Option<HumanDuration>,
-    /// Count the files against the share of this access key. Not with --pin: pins use no share.
-    #[arg(long = "as", value_name = "KEY", conflicts_with = "pin", help_heading = None::<&str>)]
+    /// Count the files against the share of this access key, also if they are pinned.
+    #[arg(long = "as", value_name = "KEY", help_heading = None::<&str>)]
     pub(crate) key: Option<String>,
     /// Load and pin the files only in this zone, instead of in every zone. May be repeated.
     #[arg(long = "zone", value_name = "NAME", help_heading = None::<&str>)]
     pub(crate) zones: Vec<String>,
     /// Put all the files on each node's own disk, also on cache-only nodes. The store still sends
-    /// them once, and the nodes pass them on to each other. Not with --pin.
+    /// them once, and the nodes pass them on to each other. With --pin, each node keeps them.
     #[arg(long, help_heading = None::<&str>)]
     pub(crate) everywhere: bool,
     #[command(flatten)]

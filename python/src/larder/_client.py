@@ -6,6 +6,7 @@ import functools
 import math
 import warnings
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import timedelta
 from typing import Any, Literal, Self, overload
 
 from . import _jobs, _snapshots
@@ -146,9 +147,12 @@ class Client:
             return (it for it in entries if not it.is_directory)
         return (it for it in entries if it.path != f"/{mount}/{prefix}")
 
-    def load(self, path: StrPath, *, wait: bool = False) -> Job:
-        """Starts a job that caches a file or a directory. With `wait`, calls `Job.wait`."""
-        job = _jobs.start_load(self._control, path)
+    def load(self, path: StrPath, *, wait: bool = False, pin: bool | timedelta = False) -> Job:
+        """Starts a job that caches a file or a directory. With `wait`, calls `Job.wait`.
+
+        `pin` protects the files from eviction: for that long, or with `True` until it is released.
+        """
+        job = _jobs.start_load(self._control, path, pin)
         return job.wait() if wait else job
 
     def free(self, path: StrPath, *, recursive: bool = False, unpin: bool = False) -> int:

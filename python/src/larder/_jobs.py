@@ -2,8 +2,10 @@
 """Jobs, which run in Larder and outlive the script that starts them."""
 
 import errno
+import math
 import time
 import warnings
+from datetime import timedelta
 from typing import Any
 
 from ._control import Control
@@ -123,14 +125,24 @@ class Job:
         return None
 
 
-def start_load(control: Control, path: StrPath) -> Job:
+def start_load(control: Control, path: StrPath, pin: bool | timedelta) -> Job:
     """Starts a job that caches a file or a directory."""
     path = absolute(path)
+    choice = {} if pin is False else {"pin_seconds": _pin_seconds(pin)}
     if control.is_local:
-        report = control.post("/jobs", {"work": {"load": {"path": path}}}, path)
+        report = control.post("/jobs", {"work": {"load": {"path": path}}, "choice": choice}, path)
     else:
-        report = control.post("/load", {"path": path}, path)
+        report = control.post("/load", {"path": path, **choice}, path)
     return Job(control, report["id"], path)._update(report)
+
+
+def _pin_seconds(pin: bool | timedelta) -> int:
+    """Returns the time of a pin as the server takes it, where 0 means that it has no end."""
+    if pin is True:
+        return 0
+    if not isinstance(pin, timedelta) or pin <= timedelta():
+        raise ValueError(f"pin must be True, False or a positive timedelta, not {pin!r}")
+    return math.ceil(pin.total_seconds())
 
 
 def free(control: Control, path: StrPath, *, recursive: bool, unpin: bool) -> int:

@@ -13,7 +13,7 @@ use larder_client::{Caller, Filesystem, Grant, Node, ReadOptions, directory::roo
 use larder_core::{ByteRange, Freshness, Path, Random, RangeSpec, Result};
 use larder_protocol::wire::{
     message::{ListRequest, ListStart},
-    table::CachePolicy,
+    table::{CachePolicy, PinPolicy},
     write::WriteRequest,
 };
 use larder_ufs::UnderStorage;
@@ -127,9 +127,14 @@ impl Thread<'_> {
                 self.files.load_current(&Caller::larder(), path(name)).await.map(drop)
             }
             Step::Pin(directory, bytes) => {
-                let directories = vec![path(directory)];
-                let pinned_bytes = [(path(directory), *bytes)].into();
-                let policy = CachePolicy { directories, pinned_bytes, ..CachePolicy::default() };
+                let pins = vec![PinPolicy {
+                    directory: path(directory),
+                    table_files: None,
+                    bytes: *bytes,
+                    is_everywhere: false,
+                    share: None,
+                }];
+                let policy = CachePolicy { pins, ..CachePolicy::default() };
                 nodes.iter().try_for_each(|it| it.files.admin().set_cache_policy(policy.clone()))
             }
             Step::PutAtStore(name, length) => {

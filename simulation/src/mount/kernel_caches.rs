@@ -195,7 +195,9 @@ impl Kernel for KernelCaches {
         self.lock().dropped_pages.insert(inode);
     }
 
-    fn store_byte(&self, _inode: u64, _offset: u64, _byte: u8) {}
+    fn store(&self, _inode: u64, _offset: u64, _bytes: &[u8]) -> bool {
+        false
+    }
 
     fn supports_passthrough(&self) -> bool {
         self.features.has_passthrough

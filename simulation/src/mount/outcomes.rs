@@ -2,7 +2,7 @@
 //! Written-out cases of the upload queue and of recovery, for which the manual gives one outcome.
 //! The seeded models allow several there, or never get that far.
 
-use std::{fs, panic::catch_unwind, rc::Rc, time::Duration};
+use std::{fs, future::poll_fn, panic::catch_unwind, rc::Rc, task::Poll, time::Duration};
 
 use larder_core::{ErrorKind, Result};
 use larder_staging::list_kept;
@@ -13,6 +13,7 @@ use crate::{
     kernel::Kernel,
     model::Output,
     run::{Checked, RETRY_TIME},
+    schedule::{Moment, Order, Schedule},
     scripts::SETTINGS,
     step::{Call, Content, Fault, Name, Settings},
 };
@@ -37,6 +38,10 @@ pub(crate) fn run_all() -> impl Iterator<Item = (&'static str, Checked)> {
     let cases = cases![
         an_edit_in_place_waits_for_earlier_uploads,
         the_followers_of_a_lost_upload_are_given_up,
+        a_renamed_file_stays_ahead_of_its_marker,
+        the_removal_of_a_marker_waits_for_the_store,
+        a_directory_that_has_left_the_queue_stays_removed_after_a_restart,
+        an_append_during_an_upload_is_sent_by_the_next,
         uploaded_bytes_no_longer_count_against_the_limit,
         a_barrier_reports_a_loss_once_even_after_a_restart,
         a_recovered_file_may_be_in_the_store_already,
@@ -67,6 +72,55 @@ fn the_followers_of_a_lost_upload_are_given_up() {
     mount.cluster.wait(RETRY_TIME);
     assert_eq!(mount.cluster.store.keys(), ["b"]);
     assert_eq!(mount.kept(), [NEW.bytes(), OTHER.bytes()]);
+}
+
+fn a_renamed_file_stays_ahead_of_its_marker() {
+    let mut mount = Mount::with_write_back();
+    mount.write("new", OFlags::CREATE, NEW).expect("it is queued");
+    mount.write("latest", OFlags::CREATE, OTHER).expect("it is queued");
+    let rename = Call::Rename { from: "new", to: "moved", replaces: true, is_by_writer: true };
+    for call in [rename, Call::Open(0, "latest", OFlags::RDONLY), Call::Sync(0)] {
+        mount.call(call).expect("the store works");
+    }
+    assert!(mount.stores("latest", Some(OTHER)) && mount.stores("moved", Some(NEW)));
+}
+
+fn the_removal_of_a_marker_waits_for_the_store() {
+    let mut mount = Mount::with_write_back();
+    mount.cluster.store.set("latest", Some(OLD.bytes()));
+    mount.cluster.store.set("empty", Some(Vec::new()));
+    for (name, left) in [("latest", None), ("empty", None), ("a", Some(OLD))] {
+        mount.call(Call::Unlink(name)).expect("the store works");
+        assert!(mount.stores(name, left), "{name}");
+    }
+}
+
+fn a_directory_that_has_left_the_queue_stays_removed_after_a_restart() {
+    let mut mount = Mount::with_write_back();
+    for call in [Call::MakeDirectory("d"), Call::RemoveDirectory("d")] {
+        mount.call(call).expect("the disk has room");
+    }
+    mount.crash();
+    mount.cluster.wait(RETRY_TIME);
+    assert_eq!(mount.cluster.store.keys(), ["a", "b"]);
+}
+
+fn an_append_during_an_upload_is_sent_by_the_next() {
+    let mut mount = Mount::with_write_back();
+    mount.write("new", OFlags::CREATE, OLD).expect("it is queued");
+    mount.call(Call::Open(0, "new", OFlags::RDWR)).expect("the file exists");
+    let store = &mount.cluster.store;
+    store.lock().schedule = Schedule::new(Order::Newest);
+    let is_sending = || store.lock().schedule.has_reached(Moment::GateOfChange(1));
+    mount.cluster.run(async {
+        poll_fn(|_| if is_sending() { Poll::Ready(()) } else { Poll::Pending }).await;
+        mount.kernel.call(Call::Write(0, None, NEW)).await.expect("the disk has room");
+    });
+    assert!(mount.stores("new", None), "the append has waited for the upload");
+    mount.cluster.wait(RETRY_TIME);
+    mount.call(Call::Close(0)).and_then(|_| mount.sync()).expect("the store works");
+    let stored = mount.cluster.store.get("new").map(|(data, _)| data);
+    assert_eq!(stored, Some([OLD.bytes(), NEW.bytes()].concat()));
 }
 
 fn uploaded_bytes_no_longer_count_against_the_limit() {

@@ -226,11 +226,13 @@ def test_s3_operations(site, unchanged, who, bucket):
 # --- HTTP ----------------------------------------------------------------------------------------
 OPEN, LISTERS, OWNERS = "shows no names", "needs the right to list the path", "needs an owner's key"
 READERS = "needs the right to list and read all of the directory"
+FILE_READERS = "needs the right to read the file"
 HTTP = {
     ("GET", "/healthz"): OPEN, ("GET", "/readyz"): OPEN, ("GET", "/metrics"): OPEN,
     ("GET", "/api/v1/status"): OPEN, ("GET", "/api/v1/overview"): OPEN, ("GET", "/api/v1/openapi.json"): OPEN,
     ("GET", "/api/v1/explain"): LISTERS, ("GET", "/api/v1/snapshots"): LISTERS,
     ("GET", "/api/v1/dataset"): LISTERS, ("GET", "/api/v1/datasets"): OPEN,
+    ("GET", "/api/v1/browse"): LISTERS, ("GET", "/api/v1/cat"): FILE_READERS,
     ("POST", "/api/v1/free"): OWNERS, ("POST", "/api/v1/load"): READERS,
     ("POST", "/api/v1/jobs/order"): OWNERS,
     ("POST", "/api/v1/notifications"): "needs a feed's token, which no key replaces",
@@ -239,7 +241,7 @@ HTTP = {
 
 def http_answer(site, who, route, key):
     (method, path), target = route, f"/lake/{key}"
-    query = f"?path={urllib.parse.quote(target, safe='')}" * (HTTP[route] == LISTERS)
+    query = f"?path={urllib.parse.quote(target, safe='')}" * (HTTP[route] in (LISTERS, FILE_READERS))
     body = {"path": target} if method == "POST" else None
     return signed(site.larder.http + path + query, site.keys.get(who), method, body)
 

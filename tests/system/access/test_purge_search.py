@@ -75,8 +75,9 @@ def begin_upload(node, key):
 
 def test_nothing_stays_after_every_kind_of_read_and_write(larder_on, minio, people, tmp_path):
     (tmp_path / "backup").mkdir()
-    mounts = {"lake": f"s3://{people}", "part": f"s3://{people}/people"}
-    node = larder_on(minio, mounts, writable=["lake"], fuse=tmp_path / "mnt")
+    # As a flag, this URI would be among the settings that the state directory remembers.
+    part = f'[[mount]]\nname = "part"\nuri = "s3://{people}/people"'
+    node = larder_on(minio, {"lake": f"s3://{people}"}, writable=["lake"], fuse=tmp_path / "mnt", config=part)
     node.start()
     home, mounted = f"people/{NAME}", node.fuse / "lake/people" / NAME
     warm(node)

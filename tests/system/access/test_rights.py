@@ -50,8 +50,10 @@ def test_flags_give_a_key_its_directories(writable):
     for words in ["cp", "-", "s3://lake/${x}/a"], ["mv", "s3://lake/${x}/a", "s3://lake/${x}/b"]:
         subprocess.run([sys.executable, "-m", "awscli", "s3", *words], input=bytes(9 << 20),
                        env=writable.aws_environment() | keys, check=True)
-    assert "matches no mount; name one of lake" in writable.cli("keys", "set", "ana", "--read", "/lak/team").stderr
-    writable.cli("keys", "set", "ana", "--read", "/lake")
+    mistyped = ["keys", "set", "ana", "--only", "--read", "/lak/team"]
+    assert "there is no mount lak" in writable.cli(*mistyped, check=False).stderr and "lak/" not in writable.cli("keys", "show", "ana").stdout
+    assert "matches no mount; name one of lake" in writable.cli(*mistyped, "--allow-unknown-mounts").stderr
+    writable.cli("keys", "set", "ana", "--only", "--read", "/lake")
     assert len(s3.list_objects_v2(Bucket="lake")["Contents"]) == 4
 
 

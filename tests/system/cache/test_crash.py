@@ -2,11 +2,14 @@
 """SIGKILL during fills, and bytes that rot on disk: never a wrong byte, capacity respected."""
 
 import os
+import pathlib
 import random
+import stat
 import threading
 import time
 
 import pytest
+from support.harness import until
 from support.idle import until_idle
 
 ROUNDS = int(os.environ.get("LARDER_TEST_KILLS", "50"))
@@ -78,6 +81,34 @@ def test_a_change_counts_after_a_sigkill(bucket, make_larder):
     for name in names[3:]:
         with pytest.raises(larder.s3.exceptions.NoSuchKey):
             larder.s3.get_object(Bucket="lake", Key=name)
+
+
+def test_a_verification_outlasts_the_descriptor_but_not_a_write(make_larder, tmp_path):
+    (tree := tmp_path / "tree").mkdir()
+    body, names = os.urandom(100 << 10), [str(it) for it in range(300)]
+    for name in names:
+        (tree / name).write_bytes(body)
+    larder = make_larder({"lake": f"file://{tree}"}, prefix=["prlimit", "--nofile=256"], config='[scrub]\nrate = "0"\n')
+    larder.start()
+    larder.cli("load", "/lake/")
+
+    def copies_read():
+        """Returns how often a pass reads each file, counting `sendfile`."""
+        io = pathlib.Path(f"/proc/{larder.process.pid}/io")
+        before = int(io.read_text().split()[1])
+        for name in names:
+            assert larder.s3.get_object(Bucket="lake", Key=name)["Body"].read() == body
+        return (int(io.read_text().split()[1]) - before) / len(body) / len(names)
+
+    copies_read(), copies_read()
+    cached = list((larder.cache / "pages").glob("*/*"))
+    assert [it.stat().st_mode & stat.S_ISVTX for it in cached] == [stat.S_ISVTX] * len(names), "marked for sendfile"
+    until(lambda: copies_read() < 1.1)
+    for path in cached:
+        with open(path, "r+b") as file:
+            file.write(bytes([body[0] ^ 1]))
+    copies_read()
+    assert larder.metric("larder_pages_corrupt_total") == len(names)
 
 
 @pytest.mark.parametrize("reads_before", [0, 6])

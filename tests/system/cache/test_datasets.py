@@ -11,7 +11,7 @@ import threading
 import time
 
 import pytest
-from support.harness import until
+from support.harness import FULL, until
 
 MIB = 1 << 20
 
@@ -172,6 +172,7 @@ def test_a_list_of_files_to_load_may_name_directories(make_cluster, fill, tmp_pa
         assert remedy in node.cli("load", "/lake", "--files-from", tmp_path / "list", check=False).stderr
 
 
+@FULL
 def test_a_large_directory_is_measured_by_a_sample(make_larder, tmp_path):
     for at in range(24_000):
         name = hashlib.md5(b"%d" % at).hexdigest()

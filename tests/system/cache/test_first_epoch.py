@@ -67,6 +67,24 @@ def test_a_reader_that_goes_from_package_to_package_gets_the_other_small_ones(si
     assert "/lib/archive/" not in site.proxy.log.read_text()
 
 
+@pytest.mark.parametrize("order", ["by partition", "by size"])
+def test_a_query_gets_none_of_the_partitions_that_it_has_pruned(site, order):
+    """The files have no suffix, as Hive and Athena write them."""
+    days = {day: [f"events/day={day}/{it:06}_0" for it in range(4)] for day in range(10, 100)}
+    for key in [key for keys in days.values() for key in keys]:
+        site.put(key, bytes(6000))
+    node = site.node(freshness="10m")
+    node.s3.list_objects_v2(Bucket="lake", Prefix="events/")
+    wanted = [key for day in random.Random(6).sample(list(days), 24) for key in days[day]]
+    if order == "by size":
+        random.Random(7).shuffle(wanted)
+    for key in wanted:
+        assert node.s3.get_object(Bucket="lake", Key=key)["Body"].read()
+        until_idle(node)
+    assert prefetched([node]) <= len(wanted)
+    assert site.proxy.bytes() < 1.5 * 6000 * len(wanted)
+
+
 @pytest.mark.parametrize("readers", [1, 2])
 def test_each_node_loads_its_share_whoever_reads(site, readers):
     nodes = site.cluster()
@@ -75,6 +93,14 @@ def test_each_node_loads_its_share_whoever_reads(site, readers):
     until(lambda: all(prefetched([it]) >= 10 for it in nodes))
     read(nodes[0], ORDER[110:], "mount")
     assert site.proxy.bytes() < 1.5 * 6000 * len(FILES)
+
+
+def test_a_scan_of_a_tree_that_the_cluster_has_cached_lists_nothing(site):
+    nodes = site.cluster()
+    nodes[0].cli("load", "/lake/train")
+    read(nodes[0], sorted(FILES), "s3")
+    until_idle(*nodes)
+    assert "start-after=train%2F" not in site.proxy.log.read_text()
 
 
 def test_loading_stops_with_the_readers_and_after_a_purge(site):

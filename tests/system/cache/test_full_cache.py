@@ -68,12 +68,51 @@ def test_a_pin_keeps_its_files_beside_one_that_changes(start, fill, proxy, origi
 
 def test_a_first_epoch_is_prefetched_into_a_full_cache(start, fill, proxy):
     node, old, keys = start(), fill("old", 70), shuffled(fill("new", 300, 32 * KIB))
-    read(node, old * 3)
+    read(node, old)
     proxy.reset()
     read(node, keys[:60])
     before = proxy.requests()
     read(node, keys[60:])
     assert before > 280 and proxy.requests() < before + 10
+
+
+@pytest.mark.parametrize(("kind", "count"), [("pinned", 300), ("shared", 300), ("hot", 100), ("read once", 34)])
+def test_a_guess_leaves_other_data_its_room(start, fill, proxy, kind, count):
+    """The kept files and the tree each fit into the cache, but not together."""
+    node, kept, keys = start(), fill("kept", 40), shuffled(fill("tree", 300, 64 * KIB))
+    s3 = team(node, "vision", "--read", "/lake/kept", "--share", "24MiB") if kind == "shared" else None
+    if kind == "pinned":
+        node.cli("load", "/lake/kept", "--pin")
+    read(node, kept * (3 if kind == "hot" else 1), s3)
+    proxy.reset()
+    read(node, keys[:count])
+    assert proxy.bytes() < 1.1 * count * 64 * KIB
+    proxy.reset()
+    read(node, kept, s3)
+    assert proxy.bytes() < MIB
+
+
+@pytest.mark.parametrize("size", [4 * KIB, 2 * MIB])
+def test_a_scan_over_s3_gets_its_next_files_and_no_others(make_larder, bucket, fill, proxy, size):
+    node, keys = make_larder({"lake": f"s3://{bucket}"}, capacity="1GiB"), fill("set", 100, size)[::2]
+    node.start()
+    node.settle()
+    proxy.reset()
+    for key in keys[:40]:
+        read(node, [key])
+    assert prefetched(node) >= 8 * size
+    read(node, keys[40:])
+    assert proxy.requests() == len(keys) + 1, "one listing"
+
+
+def test_a_scan_across_small_directories_fetches_nothing_that_its_key_may_not_read(start, fill, proxy):
+    node, directories = start(), [fill(f"set/{it:02}", 4, 4 * KIB) for it in range(14)]
+    rights = [word for it in range(13) for word in ("--read", f"/lake/set/{it:02}")]
+    s3 = team(node, "vision", *rights)
+    for keys in directories[:12]:
+        read(node, keys, s3)
+    log = proxy.log.read_text()
+    assert "set/12/003" in log and "set/13/0" not in log
 
 
 def test_writes_spare_hot_files(start, fill, proxy):

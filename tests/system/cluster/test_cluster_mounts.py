@@ -18,13 +18,22 @@ def test_a_node_without_mounts_starts_by_itself_and_follows_a_change(origin, buc
     second.kill()
     second.start()
     assert cluster.read(second, "kept") == body
-    assert (second.state / "cluster-mounts.json").stat().st_mode & 0o777 == 0o600
+    assert (second.state / "mounts").stat().st_mode & 0o777 == 0o600
 
     # The node that names the mounts comes back with another one, and without the first.
     first.config = first.config.replace('name = "lake"', 'name = "sea"')
     first.start()
     until(lambda: second.cli("ls", "/").stdout == "sea/\n")
     assert second.s3.get_object(Bucket="sea", Key="kept")["Body"].read() == body
+
+
+def test_a_node_with_mounts_of_its_own_serves_those_of_the_cluster_too(origin, bucket, make_cluster):
+    origin.s3.put_object(Bucket=bucket, Key="pond/a", Body=b"rows")
+    cluster = make_cluster(1)
+    cluster.add({"pond": f"s3://{bucket}/pond"})
+    for node in cluster.nodes:
+        until(lambda node=node: node.cli("cat", "/pond/a", check=False).stdout == "rows")
+        assert node.cli("cat", "/lake/pond/a").stdout == "rows"
 
 
 def test_others_reach_a_node_by_the_name_it_advertises(make_cluster):

@@ -307,7 +307,7 @@ def test_a_failed_write_through_fails_the_barriers_of_another_node(pair, stored,
 
 
 def test_a_file_that_is_set_aside_outside_a_queue_fails_a_barrier_of_another_node(pair, origin, bucket):
-    origin.s3.put_object(Bucket=bucket, Key="aside/results", Body=b"head\n")
+    pair.writer.s3.put_object(Bucket="lake", Key="aside/results", Body=b"head\n")
     pair.writer.cli("rules", "set", "/lake", "--no-write-back")
     results = open(pair.here / "aside/results", "ab", buffering=0)  # noqa: SIM115
     results.write(b"mine\n")
@@ -372,3 +372,13 @@ def test_two_nodes_that_write_in_one_directory_lose_nothing(pair, stored):
     assert len(set(files.pop(f"{name}/log").splitlines())) == 30
     assert list(files.values()) == [b"15\n"] * 2
     assert [settled(it) for it in pair.cluster.nodes] == [{}, {}]
+
+
+def test_another_node_sees_a_queued_mode(pair):
+    name = f"{pair.new_directory()}/file"
+    (pair.here / name).write_text("text")
+    sync(pair.here)
+    pair.proxy.faults({"match": {"method": "PUT", "path_contains": name}, "action": {"status": {"code": 503}}})
+    (pair.here / name).chmod(0o600)
+    pair.proxy.faults()
+    assert ((pair.there / name).stat().st_mode, (pair.there / name).read_text()) == (0o100600, "text")

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Appends and disjoint writes on several nodes all reach their file, without locks."""
 
+import contextlib
 import errno
 import mmap
 import os
@@ -170,6 +171,22 @@ def test_appends_are_merged_into_a_file_that_the_kernel_reads_directly(cluster, 
         for _ in range(2):
             log.write(b"own"), other.write(b"-"), os.fsync(other), os.fsync(log)
         assert reader.readall() == stored("f")["f"] == data + b"-own-own"
+
+
+def test_a_direct_reader_sees_the_edits_of_another_node_after_a_restart(cluster):
+    data, (writer, node) = os.urandom(1 << 20), cluster.nodes
+    with contextlib.ExitStack() as stack:
+        readers = {}
+        for name in "abcdefgh":
+            (writer.fuse / "lake" / name).write_bytes(data)
+            node.cli("load", f"/lake/{name}")
+            # A load fills the owner's cache. This fills the node's own, for the next open.
+            assert (node.fuse / "lake" / name).read_bytes() == data
+            readers[name] = stack.enter_context(FileIO(node.fuse / "lake" / name))
+        node.cli("restart")
+        for name, reader in readers.items():
+            append(writer.fuse / "lake" / name, b"more")
+            until(lambda reader=reader: os.pread(reader.fileno(), 8, len(data)) == b"more")
 
 
 def test_pages_of_mappings_are_merged_although_their_version_is_gone(paths, stored):

@@ -107,8 +107,8 @@ def test_a_member_with_another_protocol_is_refused_both_ways_and_is_away(make, n
     cluster = make(2, tls=False)
     other, node = cluster.nodes
     address, accepted = node.config.split('"')[1], []
-    assert peer_port.post(address, cluster.key, "/v1/mounts", "All")[0] == 200
-    code, text = peer_port.post(address, cluster.key, "/v1/mounts", "All", number)
+    assert peer_port.post(address, cluster.key, "/v1/mount-change", "Informed")[0] == 200
+    code, text = peer_port.post(address, cluster.key, "/v1/mount-change", "Informed", number)
     assert code == 403 and UPGRADE_STEP in text
 
     class OtherRelease(http.server.BaseHTTPRequestHandler):

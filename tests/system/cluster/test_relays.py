@@ -176,7 +176,7 @@ def test_load_everywhere_fails_unless_each_node_has_the_files(origin, bucket, ma
         assert done.returncode != 0
         return done.stderr + done.stdout
 
-    assert "a pin protects one copy" in refusal("/lake/model", "--pin")
+    assert "left for pins in the cache of node" in refusal("/lake/model", "--pin")
     assert "do not fit in the cache of node" in refusal("/lake/model")
     identity = report(other)[0]["id"]
     other.kill()

@@ -184,6 +184,12 @@ def test_cache_directories(tmp_path, site, caches):
     assert Imported(tmp_path, MINIMAL + site).caches == caches
 
 
+def test_the_import_names_what_only_the_journal_holds(tmp_path):
+    imported = Imported(tmp_path, "alluxio.proxy.web.port=39999", entry("s3://lake", "/"))
+    assert all(it in imported.stderr for it in ("modes", "empty directories", "content types", "tags", "TTL"))
+    assert "s3.listen" in imported.stdout
+
+
 def test_an_empty_properties_file_gets_a_warning(tmp_path):
     assert "site has no properties" in Imported(tmp_path, "", entry("s3://lake", "/")).stderr
 

@@ -244,7 +244,7 @@ def test_a_reload_applies_mounts_and_the_file_wins(larder_on, minio):
     node.wait_for_log("mount bad")
     assert {name: it["origin"] for name, it in listed(node).items()} == {"both": "file", "first": "file", "flag": "flag"}
     assert (read(node, "first", "a"), read(node, "both", "a")) == (b"3", b"2")
-    assert "file (overrides a command)" in node.cli("mount", "list").stdout
+    assert "file (overrides the cluster's)" in node.cli("mount", "list").stdout
 
     (node.directory / "larder.toml").write_text("# no mounts\n")
     node.process.send_signal(signal.SIGHUP)
@@ -328,7 +328,7 @@ def test_nodes_that_join_without_mounts_wait_for_the_seed(larder_on, minio, tmp_
     for node in joiners:
         node.wait_for_log("node is reachable")
     for address in (one, two):
-        assert "has not received any mounts" in peer_port.post(address, key, "/v1/mounts", "All")[1]
+        assert "has not received any mounts" in peer_port.post(address, key, "/v1/mount-change", "Informed")[1]
     assert not any(node.ready() for node in joiners)
     larder_on(minio, {}, config=peer_config(seed) + plain + table("lake", f"s3://{minio.bucket()}", "shared = true")).start()
     for node in joiners:
@@ -354,7 +354,7 @@ def test_a_rule_for_a_removed_mount_does_not_block_reloads(larder_on, minio):
     assert "never cached" in node.cli("status", "--verbose").stdout
 
 
-def test_a_first_configured_mount_waits_for_uploads_to_adopted_mounts(cluster, minio):
+def test_a_first_configured_mount_leaves_the_mounts_of_the_cluster(cluster, minio):
     uri = f"s3://{minio.bucket()}"
     cluster.more = "writable = true"
     cluster.add({"lake": uri})
@@ -366,10 +366,8 @@ def test_a_first_configured_mount_waits_for_uploads_to_adopted_mounts(cluster, m
         file.write(b"precious")
         second.process.send_signal(signal.SIGHUP)
         second.wait_for_log("reloaded")
-        second.wait_for_log("/lake/draft is being written")
-        assert buckets(second) == ["lake"]
-    until(lambda: second.cli("reload", check=False).returncode == 0)
-    assert buckets(second) == ["own"] and read(second, "own", "draft") == b"precious"
+        assert buckets(second) == ["lake", "own"]
+    assert read(second, "own", "draft") == b"precious"
 
 
 def test_a_reload_waits_for_uploads_on_the_nodes_that_adopt_the_mount(cluster, minio):
@@ -462,6 +460,8 @@ def test_a_restart_binds_no_file_to_another_store(node, minio, changed_by):
         else:
             config.write_text(table("lake", f"s3://{new}", immutable))
         assert "the mount was kept" in node.cli("restart").stdout
+        # The kernel may have had the file's pages since the open.
+        os.posix_fadvise(same.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         with pytest.raises(OSError, match="Stale"):
             os.pread(same.fileno(), 10, 0)
         assert (node.fuse / "lake/both").stat().st_size == 5 and not (node.fuse / "lake/only").exists()

@@ -182,3 +182,40 @@ def test_free_spares_a_pinned_file(node):
 def test_a_verify_that_checks_no_file_fails(node):
     for paths in [["/lake/train", "/lake/train-v2"], ["/lake/train"]]:
         assert "nothing was verified" in refusal(node, "verify", *paths, "--include", "*.parquet")
+
+
+def test_set_keeps_the_settings_of_a_rule_that_it_does_not_name(node):
+    def settings(*words):
+        [rule] = lines(node, "rules", "set", "/lake/train/", *words)
+        return rule["quota_bytes"], rule.get("write_back"), rule["priority"], rule["cache"]
+
+    assert settings("--write-back", "--priority", "low") == (None, True, "low", True)
+    assert settings("--quota", "1MiB") == (1 << 20, True, "low", True)
+    assert settings("--unset", "write-back", "--unset", "priority") == (1 << 20, None, "normal", True)
+
+
+def test_the_pin_of_a_rule_is_a_pin_like_any_other(node):
+    node.config = '[[rules]]\npath = "/lake/train-v2"\npin = "1MiB"'
+    node.stop(), node.start()
+    node.cli("rules", "set", "/lake/train", "--pin", "100MiB", "--priority", "low")
+    node.cli("load", "/lake")
+    assert pins(node) == ["/lake/train", "/lake/train-v2"]
+    assert "pinned     /lake/train, up to 100 MiB, by its rule" in node.cli("explain", "/lake/train").stdout
+    assert "has pinned files" in refusal(node, "free", "-r", "/lake/train") and is_warm(node, "/lake/train")
+    assert "stays pinned by a rule of the configuration" in refusal(node, "pins", "--release", "/lake/train-v2")
+    node.cli("pins", "--release", "/lake/train")
+    assert pins(node) == ["/lake/train-v2"] and "priority low" in node.cli("rules").stdout
+
+
+@pytest.mark.parametrize("text", ["train/\ntrain-v2/a", "./train/\n./train-v2/", ".\n./train\n./train/a\n./train/b\n./train-v2\n./train-v2/a"])
+def test_a_list_to_load_names_directories_in_any_spelling(node, tmp_path, text):
+    (tmp_path / "list").write_text(text)
+    node.cli("load", "/lake", "--files-from", tmp_path / "list")
+    assert is_warm(node, "/lake")
+
+
+@pytest.mark.parametrize("entry", ["laek/runs", "runs", "/mnt/larder/lake/runs", "lake/*"])
+def test_write_back_for_nothing_is_refused(node, tmp_path, entry):
+    flags = ["--mount", f"lake=file://{tmp_path}/disk", "--writable", "lake", "--fuse", tmp_path / "mnt"]
+    (tmp_path / "check.toml").write_text(f'[fuse]\nwrite_back = ["{entry}"]')
+    assert f"write-back for '{entry}'" in refusal(node, "--config", tmp_path / "check.toml", "config", "check", *flags)

@@ -232,3 +232,14 @@ def test_status_shows_the_bill_by_cause_and_savings_after_expenses(site):
     assert sum(causes.values()) == node.metric("larder_store_requests_total")
     assert 0 < mount["accesses_waited"] < mount["accesses"] / 3
     assert "revalidation" in node.cli("status", "--verbose").stdout
+
+
+def test_status_advises_immutable_only_for_files_that_it_has_not_seen_change(site):
+    node = site.node(freshness=f"{FRESHNESS_S}s")
+    node.cli("load", "/lake/set")
+    let_expire()
+    until(lambda: epoch(node) or "--freshness immutable" in node.cli("status").stdout)
+    for directory in range(30):
+        node.s3.put_object(Bucket="lake", Key=f"set/{directory}/new", Body=b"x")
+    status = node.cli("status").stdout
+    assert "--freshness immutable" not in status and "a longer freshness" in status

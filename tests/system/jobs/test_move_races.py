@@ -117,8 +117,9 @@ class Races:
         name = f"run-{next(self.names):04}"
         run = types.SimpleNamespace(name=name, top=self.larder.fuse / "lake" / name, larder=self.larder, route=route)
         run.contested, run.turn, run.requests, run.has_raced, run.error = contested, turn, [], False, None
-        for key, content in {"from/f": MINE, "keep": b""}.items():
-            self.lake.put(f"{name}/{key}", content)
+        self.lake.put(f"{name}/from/f", MINE)
+        # A cached listing would hide a directory that only the store has heard of.
+        self.larder.s3.put_object(Bucket="lake", Key=f"{name}/keep", Body=b"")
         steps = route(run)
         next(steps)
         self.current = run
@@ -181,6 +182,7 @@ def test_no_route_loses_what_another_writer_has_written(races, name):
         for turn in itertools.count():
             run = races.run(route, contested, turn)
             if len(run.requests) <= turn:
+                assert run.error is None, "the route has ended early"
                 break
             if not run.has_raced or is_beyond_the_store(run, races.ignored):
                 continue

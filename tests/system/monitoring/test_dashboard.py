@@ -9,7 +9,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect, sync_playwright
 from support.cache_disks import DISK_WAIT, Lake, fill, state_of
 from support.harness import FULL, ROOT, until
-from support.named_keys import allow, client, get, give
+from support.named_keys import allow, client, get, give, pair_of
 from support.overviews import api, own, write_past
 from support.stores import mount
 
@@ -67,7 +67,7 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
     has("#snapshots", "monday")
     page.get_by_label("Path").fill(f"/lake/{odd}")
     for verb, answer in [("Free", "freed"), ("Load", "started loading this path"), ("Explain", "of 5 B")]:
-        page.get_by_role("button", name=verb).click()
+        page.get_by_role("button", name=verb, exact=True).click()
         has("#explained", answer)
         if verb == "Load":
             larder.cli("jobs", page.locator("#explained").inner_text().split()[1], "--follow")
@@ -259,3 +259,63 @@ def test_graphs_have_gaps_local_times_and_tooltips(page, larder):
     expect(tooltip).to_contain_text("p50 250 µsp90 12 msp99 ≥ 60 sRequests: 600")
     assert page.locator("b").count() == 0
     is_readable(page, "graphs")
+
+
+def test_a_figure_says_what_it_lacks_and_whose_it_is(page, larder, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="vision/a", Body=bytes(2_048))
+    team = pair_of(larder.cli("--json", "keys", "add", "vision", "--read", "/lake/vision", "--share", "1MiB"))
+    larder.cli("load", "/lake/vision", "--pin", "--as", "vision")
+    told = api(larder, "overview", team)
+    [node] = told["nodes"]
+    told["nodes"] += [{**node, "id": "2", "address": "silent", "figures": None, "pending_writes": None}]
+    page.route("**/overview*", lambda it: it.fulfill(json=told))
+    page.goto(larder.http)
+    page.get_by_label("Access key").fill(team["AccessKeyId"])
+    page.get_by_label("Secret key").fill(team["SecretAccessKey"])
+    page.get_by_role("button", name="Show names").click()
+    expect(page.locator("#datasets")).to_contain_text(re.compile("for vision until released.*Measured "))
+    expect(page.locator("#bill")).to_contain_text("the bill of all teams")
+    for section in ("teams", "bill", "hits", "mounts", "top"):
+        expect(page.locator(f"#{section}")).to_contain_text("lack silent")
+    assert not page.locator("#snapshots .bad").count()
+    told["node"] = node["id"]
+    expect(page.locator("#writes")).to_have_text("None on this node.Files may be pending on silent.")
+    expect(page.locator("#teams")).to_contain_text(re.compile(r"on this node; the share is 1\sMiB in the cluster"))
+    expect(page.locator("#bill")).not_to_contain_text("lack")
+
+
+def test_files_are_browsed_by_keyboard_and_downloaded(page, larder, origin, bucket):
+    odd = "<img src=x onerror=alert(1)> ü+&.html"
+    for key in [f"set/{odd}", *(f"set/{it:03}" for it in range(105)), *(f"d{it:02}/a" for it in range(13))]:
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=b"<script>document.title = 'ran'</script>", ContentType="text/html")
+    for number in range(13):
+        larder.cli("load", f"/lake/d{number:02}", "--pin")
+    sign_in(page, larder)
+    expect(page.locator("#datasets tbody tr")).to_have_count(13)
+    page.get_by_role("button", name="Measure /lake/d12/").click()
+    expect(page.locator("#datasets button")).to_have_count(0)
+
+    page.get_by_role("navigation").get_by_role("link", name="Files").click()
+    expect(page.locator("#files-section")).to_be_in_viewport()
+    for name in ("lake/", "set/"):
+        page.locator("#files tbody").get_by_role("link", name=name, exact=True).press("Enter")
+    rows = page.locator("#files tbody tr")
+    expect(rows).to_have_count(100)
+    expect(page.locator("#breadcrumbs")).to_be_focused()
+    page.get_by_role("button", name="Show more").press("Enter")
+    expect(rows).to_have_count(106)
+    with page.expect_download() as started:
+        page.get_by_role("button", name=f"Download {odd}").click()
+    assert started.value.path().read_bytes().startswith(b"<script>") and page.title() == "Larder" and not page.locator("img").count()
+    jobs = len(larder.cli("--json", "jobs").stdout.splitlines())
+    page.get_by_role("button", name="Load", exact=True).dblclick()
+    expect(page.locator("#explained")).to_contain_text("started loading")
+    assert len(larder.cli("--json", "jobs").stdout.splitlines()) == jobs + 1
+
+    page.get_by_label("Path").fill(f"s3://{bucket}/d03/a")
+    page.get_by_label("Path").press("Enter")
+    expect(rows).to_have_text([re.compile(r"a39\sB.*100\s%until released")])
+    is_readable(page, "files")
+    page.get_by_label("Path").fill("/lake/typo")
+    page.get_by_label("Path").press("Enter")
+    expect(page.locator("#files")).to_contain_text("/lake/typo does not exist")

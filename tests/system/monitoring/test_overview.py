@@ -7,7 +7,7 @@ from io import FileIO
 
 import openapi_spec_validator
 from support.harness import WAIT_S, call, until
-from support.named_keys import allow, client, deny, get, give
+from support.named_keys import allow, client, deny, get, give, pair_of
 from support.nodes import others, report
 from support.overviews import api, own, write_past
 from support.proxied_lake import error_of
@@ -131,3 +131,13 @@ def test_any_node_tells_of_all_and_of_who_is_away(make_cluster, origin, bucket):
     assert "away since" in said and "port is open" not in said and first.metric("larder_nodes_away") == 1
     said = first.cli("status", "--since", "1h", check=False)
     assert f"Node {address} is away since" in said.stdout and said.returncode == 1
+
+
+def test_a_team_reaches_its_dataset_by_its_bare_name_and_sees_its_snapshots(writable):
+    for directory in ("vision", "speech"):
+        writable.s3.put_object(Bucket="lake", Key=f"{directory}/a", Body=b"x")
+        writable.cli("snapshot", "create", "lake", directory, directory, "--no-keep")
+    team = pair_of(writable.cli("--json", "keys", "add", "team", "--read", "/lake/vision"))
+    assert api(writable, "dataset?path=%2Flake%2Fvision", team)["files"] == 1
+    assert [api(writable, f"explain?path=%2Flake%2F{it}", team) for it in ("vision", "speech", "vis")] == [409, 403, 403]
+    assert [it["name"] for it in api(writable, "snapshots?path=%2Flake", team)] == ["vision"]

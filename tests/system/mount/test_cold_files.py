@@ -144,3 +144,18 @@ def test_a_small_file_that_is_opened_again_stays_readable_when_it_is_gone(site):
         node.s3.put_object(Bucket="lake", Key="small", Body=b"newer")
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         assert file.read() == b"old"
+
+
+def test_a_change_of_a_new_directory_and_a_symbolic_link_each_wait_for_one_request(site):
+    lake = site.node().fuse / "lake"
+    # The first changes also probe the store.
+    (lake / "first").mkdir()
+    (lake / "first/link").symlink_to("target")
+    before = len(site.proxy.log.read_text().splitlines())
+    (lake / "second").mkdir()
+    os.utime(lake / "second", (1e9, 1e9))
+    (lake / "second").chmod(0o700)
+    (lake / "link").symlink_to("second")
+    requests = map(json.loads, site.proxy.log.read_text().splitlines()[before:])
+    methods = [it["method"] for it in requests if it["path"].endswith(("/second/", "/link"))]
+    assert methods == ["PUT"] * 4

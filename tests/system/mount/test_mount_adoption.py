@@ -24,6 +24,7 @@ from support import mount_load
 from support.harness import (
     BINARIES,
     FULL,
+    ON_RADOSGW,
     ROOT,
     WAIT_S,
     clean_environment,
@@ -110,6 +111,8 @@ def on_disk_stored(disk):
     return {key: it for key, it in (mount_load.files_below(disk) | links).items() if ".larder-tmp-" not in key}
 
 
+# If a client dies during an overwrite, MinIO may go on listing the directories of that key after its removal.
+@ON_RADOSGW
 @pytest.mark.timeout(rounds(240, 2400))
 @pytest.mark.parametrize("store", rounds(["s3"], ["s3", "file"]))
 def test_programs_do_not_notice_kills(store, origin, bucket, proxy, stored, tmp_path, request):

@@ -99,3 +99,20 @@ def test_files_that_are_no_links_cost_one_request_each(site: Site, count: int) -
     # A node asks the store if the owner of a file is slow to answer. Otherwise it would for half of them.
     spare = len(files) // 2 * (count - 1)
     assert len(files) <= sum(f"/{site.bucket}/d/" in line for line in log) <= len(files) + spare
+
+
+@pytest.mark.parametrize("writable", [False, True])
+def test_many_small_files_are_listed_without_a_request_each_and_keep_their_types(site: Site, writable: bool) -> None:
+    names = [f"{number:03}" + "x" * (number % 9) for number in range(300)]
+    for name in names:
+        site.put(f"labels/{name}", b"cat")
+    site.put("labels/below/large", WEIGHTS)
+    site.server.s3.put_object(Bucket=site.bucket, Key="labels/link", Body=b"000", Metadata={"mode": "0120777"})
+    labels = site.node(writable=writable).fuse / "lake/labels"
+    labels.stat(), site.proxy.reset()
+    assert [it.name for it in os.scandir(labels)] == [*names, "below", "link"]
+    assert site.proxy.requests() < 5, site.proxy.stats()
+    found = list(os.scandir(labels))
+    assert [it.name for it in found if it.is_symlink()] == ["link"]
+    assert [it.name for it in found if it.is_dir()] == ["below"]
+    assert [it.inode() for it in found[:-1]] == [os.lstat(it).st_ino for it in found[:-1]]

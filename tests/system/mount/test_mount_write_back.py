@@ -6,7 +6,6 @@ No test relies on the queue's delay. A file that the store refuses holds back th
 
 import json
 import os
-import pathlib
 import shutil
 import sqlite3
 import subprocess
@@ -15,7 +14,7 @@ import time
 import pytest
 from support.harness import BINARIES, ROOT, WAIT_S, clean_environment, until
 from support.proxied_lake import error_of, settled
-from support.queuing_lake import HELD, QueuingLake, sync
+from support.queuing_lake import HELD, QueuingLake, sync, unpack_queue
 from support.uploads import waiting
 
 
@@ -109,6 +108,31 @@ def test_a_removed_tree_is_gone_at_once_and_leaves_the_store_after_earlier_uploa
     assert lake.texts() == {"old/changed": "theirs"}
     assert (lake.root / "new").stat().st_mode == 0o40710
     assert restart == "kill" or os.listdir(lake.root / "unmarked") == []
+
+
+def test_a_tree_that_was_written_here_is_listed_and_removed_without_a_listing(lake):
+    os.listdir(lake.root)
+    for directory in ["tree/a", "tree/b/deep"]:
+        (lake.root / directory).mkdir(parents=True)
+        lake.write(f"{directory}/file", "text")
+    sync(lake.root)
+    assert sorted(str(it.relative_to(lake.root)) for it in lake.root.glob("tree/**/file")) == ["tree/a/file", "tree/b/deep/file"]
+    shutil.rmtree(lake.root / "tree/b")
+    sync(lake.root)
+    assert os.listdir(lake.root / "tree") == ["a"]
+    requests = map(json.loads, lake.proxy.log.read_text().splitlines())
+    assert [it["path"] for it in requests if "prefix=tree" in it["path"]] == []
+
+
+def test_a_hard_link_waits_for_other_uploads_only_if_it_is_a_marker(lake):
+    lake.hold()
+    (lake.root / "objects").mkdir()
+    lake.write("objects/temporary", "data")
+    os.link(lake.root / "objects/temporary", lake.root / "objects/final")
+    assert lake.texts()["objects/final"] == "data"
+    assert lake.changes().index("objects/") < lake.changes().index("objects/final")
+    assert error_of(os.link, lake.root / "objects/final", lake.root / "latest") == "EIO"
+    assert "latest" not in lake.texts()
 
 
 def test_a_removal_that_the_store_denies_fails_the_next_barrier_and_blocks_nothing(unmounted):
@@ -314,18 +338,6 @@ def test_programs_leave_the_same_files_in_the_store_as_on_the_mount(lake):
     files = [it for it in lake.root.rglob("*") if it.is_file()]
     assert lake.stored() == {str(it.relative_to(lake.root)): it.read_bytes() for it in files}
     assert settled(lake.larder) == {}
-
-
-def unpack_queue(lake, example, has_rebooted):
-    shutil.unpack_archive(ROOT / f"tests/system/formats/{example}.tar.gz", lake.larder.state)
-    system = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    for path in [*lake.larder.state.glob("staging/*.json"), *lake.larder.state.glob("staging/*.name")]:
-        # The example was written for another bucket.
-        record = json.loads(path.read_text()) | {"location": None}
-        # Its removals must not be older than the objects that the test has made.
-        if "time" in record:
-            record["time"] = int(time.time() + 2) * 1000
-        path.write_text(json.dumps(record | {"system": "an earlier boot" if has_rebooted else system}))
 
 
 @pytest.mark.parametrize("has_rebooted", [False, True])

@@ -4,10 +4,12 @@
 import json
 import mmap
 import os
+import pathlib
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.harness import is_mounted, until
+from support.harness import FULL, is_mounted, until
 from support.idle import until_idle
 
 MIB = 1 << 20
@@ -22,7 +24,9 @@ def tree(tmp_path):
 
 @pytest.fixture
 def mounted(make_larder, tree, tmp_path):
-    larder = make_larder({"lake": f"file://{tree}"}, fuse=tmp_path / "mnt", capacity="256MiB")
+    # The scrubber would add to the bytes that Larder reads.
+    larder = make_larder({"lake": f"file://{tree}"}, fuse=tmp_path / "mnt", capacity="256MiB",
+                         config='[scrub]\nrate = "0"\n')
     larder.start()
     assert is_mounted(tmp_path / "mnt")
     if "passthrough=\"on\"" not in larder.log.read_text():
@@ -97,7 +101,91 @@ def test_a_small_file_stays_in_the_mounts_own_pages(mounted, tree):
     (tree / "sample").write_bytes(body)
     larder.cli("load", "/lake/sample")
     assert (mount / "sample").read_bytes() == body
-    assert (reads(larder) > 0, passed(larder)) == (True, 0)
+    assert passed(larder) == 0
+
+
+def bytes_read_by(larder):
+    return int(pathlib.Path(f"/proc/{larder.process.pid}/io").read_text().split()[1])
+
+
+def load_model(larder, tree, length, head=b""):
+    """Returns the content of a loaded file, and its cache file."""
+    body = (head + os.urandom(MIB + 1) * (length // MIB))[:length]
+    (tree / "model").write_bytes(body)
+    larder.cli("load", "/lake/model")
+    until_idle(larder)
+    [cached] = (larder.cache / "pages").glob("*/*")
+    return body, cached
+
+
+def drop_pages(path):
+    with open(path, "rb") as file:
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def test_the_first_open_after_a_load_verifies_nothing_and_leaves_room_for_fills(mounted, tree):
+    mount, larder = mounted
+    body, _ = load_model(larder, tree, 200 * MIB)
+    before = bytes_read_by(larder)
+    with open(mount / "model", "rb") as model:
+        assert model.read() == body
+        assert (passed(larder), reads(larder)) == (1, 0)
+        assert bytes_read_by(larder) - before < MIB
+        for at in range(5):
+            (tree / f"other-{at}").write_bytes(os.urandom(24 * MIB))
+            larder.cli("load", f"/lake/other-{at}")
+        assert json.loads(larder.cli("--json", "explain", "/lake/other-4").stdout)["resident_bytes"] == 24 * MIB
+        assert sum(it.stat().st_blocks * 512 for it in larder.cache.rglob("*")) <= 256 * MIB
+        assert os.pread(model.fileno(), len(body), 0) == body
+
+
+@FULL
+@pytest.mark.parametrize("place", ["memory", "disk"])
+def test_the_first_opens_of_an_older_file_share_one_verification(mounted, tree, place):
+    mount, larder = mounted
+    body, cached = load_model(larder, tree, 200 * MIB)
+    larder.stop()
+    larder.start()
+    until_idle(larder)
+    if place == "disk":
+        drop_pages(cached)
+    before = bytes_read_by(larder)
+    with ThreadPoolExecutor(4) as pool:
+        descriptors = list(pool.map(lambda _: os.open(mount / "model", os.O_RDONLY), range(4)))
+    for descriptor in descriptors:
+        os.close(descriptor)
+    assert (mount / "model").read_bytes() == body
+    assert (passed(larder), reads(larder)) == (5, 0)
+    assert len(body) <= bytes_read_by(larder) - before < 2 * len(body)
+
+
+@pytest.mark.parametrize("age", ["just loaded", "older"])
+def test_rot_in_a_large_file_is_not_served_by_its_first_open(mounted, tree, age):
+    mount, larder = mounted
+    body, cached = load_model(larder, tree, 80 * MIB)
+    if age == "older":
+        larder.stop()
+    with open(cached, "r+b") as file:
+        os.pwrite(file.fileno(), bytes([body[-1] ^ 4]), len(body) - 1)
+    if age == "older":
+        drop_pages(cached)
+        larder.start()
+    descriptor = os.open(mount / "model", os.O_RDONLY)
+    assert (passed(larder), larder.metric("larder_pages_corrupt_total")) == (0, 1)
+    with open(descriptor, "rb") as model:
+        assert model.read() == body
+
+
+def test_an_open_does_not_load_a_columnar_file_from_the_disk(mounted, tree):
+    mount, larder = mounted
+    _, cached = load_model(larder, tree, 80 * MIB, head=b"PAR1")
+    larder.stop()
+    drop_pages(cached)
+    larder.start()
+    before = bytes_read_by(larder)
+    with open(mount / "model", "rb"):
+        assert bytes_read_by(larder) - before < 20 * MIB
 
 
 def read_through_daemon(path, length):

@@ -67,7 +67,9 @@ def test_stop_reports_an_upload_that_fails(host, up, proxy, stored):
 
 
 def test_a_forced_stop_removes_the_mount_of_a_crashed_server(host, up):
-    host.run(up, NOBODY)
+    # The keeper would start a detached server again.
+    host.run(f"{up.replace(' --detach', '')} >log 2>&1 &", NOBODY)
+    until(lambda: host.attempt("grep -qx ready log", NOBODY).returncode == 0)
     os.kill(host.servers()[0], signal.SIGKILL)
     until(lambda: "without unmounting" in host.attempt("larder stop", NOBODY).stderr)
     host.run("larder stop --force; ! grep fuse.larder /proc/self/mountinfo", NOBODY)

@@ -4,10 +4,11 @@
 
 import os
 import signal
+import sys
 import threading
 
 import pytest
-from support.harness import free_port, until
+from support.harness import ROOT, free_port, until
 from support.hosts import NOBODY, host, make_host  # noqa: F401
 
 MOUNT_FAILURE = 32
@@ -74,39 +75,85 @@ def test_umount_unmounts_but_fails_while_a_file_is_set_aside(host, uri):
     host.run("! grep fuse.larder /proc/self/mountinfo")
 
 
-def test_open_files_survive_a_restart_and_a_crash(host, uri):
+def test_open_files_survive_a_restart_and_crashes(host, uri):
     host.run(f"mount -t larder {uri} /mnt/data")
     with open(host.root / "mnt/data/a.txt", "rb", buffering=0) as file:
         assert "mount was kept" in host.run("larder --state /mnt/data restart")
-        os.kill(host.servers()[0], signal.SIGKILL)
-        host.run(f"mount -t larder {uri} /mnt/data")
+        for name in "xyz":
+            [server] = host.servers()
+            os.kill(server, signal.SIGKILL)
+            host.run(f"echo {name} >/mnt/data/{name}")
         assert file.read() == b"train/a.txt"
-    assert host.run("ls /mnt/data; grep -c fuse.larder /proc/self/mountinfo") == "a.txt\nold\n1\n"
+    assert host.run("cat /mnt/data/?; grep -c fuse.larder /proc/self/mountinfo") == "x\ny\nz\n1\n"
+    assert host.run("grep -c 'has died; starting it again' /var/lib/larder-mounts/*/output.log") == "3\n"
+
+
+@pytest.mark.parametrize("command", ["umount --no-canonicalize", "larder stop", "larder stop --force"])
+def test_a_stop_just_after_a_crash_leaves_nothing_running(host, uri, stored, command):
+    host.run(f"mount -t larder -o write_back {uri} /mnt/data; echo queued >/mnt/data/new")
+    os.kill(host.servers()[0], signal.SIGKILL)
+    until(lambda: "has died" in host.run("cat /var/lib/larder-mounts/*/output.log"))
+    host.run(f"{command} /mnt/data; ! grep fuse.larder /proc/self/mountinfo")
+    until(lambda: host.processes() == {})
+    assert stored()["train/new"] == b"queued\n"
+
+
+def test_programs_get_an_error_if_each_start_fails(host, uri):
+    host.run(f"touch /run/more.toml; mount -t larder -o config=/run/more.toml {uri} /mnt/data; rm /run/more.toml")
+    os.kill(host.servers()[0], signal.SIGKILL)
+    assert host.attempt("timeout 60 cat /mnt/data/old/c.txt").returncode == 1
+    log = host.run("cat /var/lib/larder-mounts/*/output.log")
+    assert "failed to read configuration file" in log and "starting no more" in log
+    until(lambda: host.processes() == {})
+
+
+def kill_without_successor(host):
+    """Each server that the keeper starts fails, because its configuration is gone."""
+    host.run("rm /run/more.toml")
+    os.kill(host.servers()[0], signal.SIGKILL)
 
 
 def test_a_mount_replaces_a_server_that_is_still_dying(host, uri):
     """The socket of a killed server accepts connections until its last thread has exited."""
-    host.run(f"mount -t larder {uri} /mnt/data")
-    [previous] = host.servers()
-    os.kill(previous, signal.SIGSTOP)
-    threading.Timer(1, os.kill, [previous, signal.SIGKILL]).start()
-    assert host.run(f"larder mount {uri} /mnt/data; ls /mnt/data") == "a.txt\nold\n"
+    host.run(f"touch /run/more.toml; mount -t larder -o config=/run/more.toml {uri} /mnt/data")
+    os.kill(host.servers()[0], signal.SIGSTOP)
+    threading.Timer(1, kill_without_successor, [host]).start()
+    assert host.attempt(f"larder mount {uri} /mnt/data; ls /mnt/data").stdout == "a.txt\nold\n"
 
 
 def test_noexec_applies_to_a_mount_that_follows_a_crash(host, uri):
-    host.run(f"mount -t larder {uri} /mnt/data; cp /bin/true /mnt/data; /mnt/data/true")
-    os.kill(host.servers()[0], signal.SIGKILL)
+    host.run(f"touch /run/more.toml; mount -t larder -o config=/run/more.toml {uri} /mnt/data")
+    host.run("cp /bin/true /mnt/data; /mnt/data/true")
+    kill_without_successor(host)
     host.run(f"mount -t larder -o noexec {uri} /mnt/data")
     assert "Permission denied" in host.attempt("/mnt/data/true").stderr
 
 
-def test_umount_does_not_succeed_for_a_crashed_server_that_may_have_a_queue(host, uri):
-    host.run(f"mount -t larder -o write_back {uri} /mnt/data")
-    os.kill(host.servers()[0], signal.SIGKILL)
-    until(lambda: "can't connect" in host.attempt("larder --state /mnt/data status").stderr)
-    refused = host.attempt("timeout 20 umount --no-canonicalize /mnt/data")
-    assert refused.returncode == MOUNT_FAILURE and "repeat the mount command" in refused.stderr
-    host.run("umount -l /mnt/data; ! grep fuse.larder /proc/self/mountinfo")
+def test_commands_and_python_find_the_only_mount(host, uri):
+    host.environment |= {"PYTHONPATH": str(ROOT / "python/src"), "PYTHONDONTWRITEBYTECODE": "1"}
+    python = f"""{sys.executable} -c 'import larder; print(bytes(larder.Client().read("/data/a.txt")).decode())'"""
+    host.run(f"mkdir /mnt/two; mount -t larder -o cache=200MiB {uri.replace('s3:', 's3a:')} /mnt/data")
+    assert "200 MiB" in host.run("larder cache list") and host.run(f"ls; {python}") == "train/a.txt\n"
+    host.run(f"mount -t larder {uri}/old /mnt/two")
+    assert host.attempt("larder stop").returncode and "no Larder is running" in host.attempt(python).stderr
+    assert host.run(f"LARDER_STATE=/mnt/data {python}; cd /mnt/data; {python}") == "train/a.txt\n" * 2
+
+
+def test_a_mistyped_prefix_gets_a_note(host, uri):
+    assert host.run(f"larder mount {uri} /mnt/data; larder stop /mnt/data") == ""
+    assert "has no files; check its spelling" in host.run(f"larder mount {uri}s /mnt/data")
+
+
+def test_the_package_keeps_updatedb_out_of_mounts(host, uri):
+    before = 'PRUNE_BIND_MOUNTS="yes"\nPRUNEFS="NFS fuse.rclone"\n'
+    (host.root / "etc/updatedb.conf").write_text(before)
+    host.run(f"mount -t larder {uri} /mnt/data")
+    assert "add fuse.larder to PRUNEFS" in host.attempt("larder --state /mnt/data doctor").stdout
+    host.run(f"install -D {ROOT}/packaging/larder.toml /usr/share/larder/larder.toml")
+    host.run(f"sh {ROOT}/packaging/installed.sh; sh {ROOT}/packaging/installed.sh")
+    assert host.run("cat /etc/updatedb.conf") == before.replace("NFS", "fuse.larder NFS")
+    assert "PRUNEFS" not in host.attempt("larder --state /mnt/data doctor").stdout
+    assert host.run(f"sh {ROOT}/packaging/removed.sh purge; cat /etc/updatedb.conf") == before
 
 
 def test_a_mount_that_propagation_lists_twice_is_healthy(host, uri):

@@ -2,6 +2,7 @@
 """Jobs and snapshots from Python, on the control socket and over the HTTP API."""
 
 import json
+from datetime import timedelta
 
 import pytest
 from support.named_keys import allow, give
@@ -39,6 +40,18 @@ def test_a_directory_is_loaded_and_freed(lake, node, tmp_path):
     assert cache_outcome(node, sibling) == "miss"
     assert lake.free(directory, recursive=True) >= size
     assert cache_outcome(node, min(files)) == "miss" != cache_outcome(node, sibling)
+
+
+def test_a_load_pins(lake, node, tmp_path):
+    write_files(node.store, samples(tmp_path.name, 2, 1000))
+    directory = f"/lake/{tmp_path.name}"
+    with pytest.raises(ValueError, match="positive timedelta"):
+        lake.load(directory, pin=timedelta())
+    for pin, has_end in [(timedelta(hours=1), True), (True, False)]:
+        lake.load(directory, wait=True, pin=pin)
+        found = json.loads(node.cli("--json", "pins").stdout)
+        assert (found["path"], bool(found["until"])) == (directory, has_end)
+    node.cli("pins", "--release", directory)
 
 
 def test_what_does_not_exist_is_not_found(lake):

@@ -13,9 +13,10 @@ import pytest
 
 from support.harness import BINARIES, until
 
-# The first line lets go of the mounts of other tests, which would otherwise not end with them.
+# The first line lets go of the mounts of other tests, which would otherwise not end with them. One that a
+# test has covered can be reached only in the second round.
 SET_UP = """set -e
-awk '/ - fuse|\\/dev\\/loop/ { print $5 }' /proc/self/mountinfo | sort -r | xargs -r umount -lci 2>/dev/null || true
+for _ in 1 2; do awk '/ - fuse| - tmpfs cover |\\/dev\\/loop/ { print $5 }' /proc/self/mountinfo | sort -r | xargs -r umount -lci 2>/dev/null || true; done
 mount -t tmpfs none .; cd "$PWD"; mount -t tmpfs none /run; mount -t tmpfs none /mnt
 for it in etc usr var; do mkdir $it $it.work; mount -t overlay -o lowerdir=/$it,upperdir=$it,workdir=$it.work none /$it; done
 mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse; echo ready; exec cat"""

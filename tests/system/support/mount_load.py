@@ -142,7 +142,7 @@ class Programs:
             subprocess.run(["tar", "xf", self.source / "tree.tar", "-C", place], check=True)
             assert os.readlink(place / "tree" / "link") == "d0/e0/f6"
             os.rename(place / "tree", place / "moved")
-            assert os.listdir(place) == ["moved"]
+            assert (names := os.listdir(place)) == ["moved"], names
             assert files_below(place / "moved") == expected
             link = {"tar/moved/link": b"d0/e0/f6"}
             yield link | {f"tar/moved/{name}": content for name, content in expected.items()}

@@ -4,10 +4,12 @@
 import json
 import os
 import pathlib
+import shutil
+import time
 
 import pytest
 
-from support.harness import until
+from support.harness import ROOT, until
 from support.proxied_lake import ProxiedLake, error_of
 
 HELD = "held/file"
@@ -64,6 +66,18 @@ def pretend_reboot(larder):
     this_boot = pathlib.Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
     for record in [*larder.state.glob("staging/*.json"), *larder.state.glob("staging/*.name")]:
         record.write_bytes(record.read_bytes().replace(this_boot, b"an earlier boot"))
+
+
+def unpack_queue(lake, example, has_rebooted):
+    shutil.unpack_archive(ROOT / f"tests/system/formats/{example}.tar.gz", lake.larder.state)
+    system = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    for path in [*lake.larder.state.glob("staging/*.json"), *lake.larder.state.glob("staging/*.name")]:
+        # The example was written for another bucket.
+        record = json.loads(path.read_text()) | {"location": None}
+        # Its removals must not be older than the objects that the test has made.
+        if "time" in record:
+            record["time"] = int(time.time() + 2) * 1000
+        path.write_text(json.dumps(record | {"system": "an earlier boot" if has_rebooted else system}))
 
 
 def sync(path):

@@ -60,8 +60,8 @@ class Listener(http.server.ThreadingHTTPServer):
 class Relay:
     """`intercept(request)` may return a status, headers and a body, or DROP, in place of the server's response."""
 
-    def __init__(self, server, addresses=("127.0.0.1",)):
-        self.upstream, self.port = server.url.removeprefix("http://"), free_port()
+    def __init__(self, server, addresses=("127.0.0.1",), port=None):
+        self.upstream, self.port = server.url.removeprefix("http://"), port or free_port()
         self.url, self.environment = f"http://127.0.0.1:{self.port}", server.environment
         self.intercept, self.answered = lambda _: None, []
         self.before_body = lambda _: None

@@ -9,6 +9,7 @@ use super::authorizer::Authorizer;
 use crate::{
     Caller,
     access::{AccessRecord, Action, AuthBasis},
+    usage::charge_to,
 };
 
 impl Authorizer {
@@ -117,6 +118,9 @@ impl Authorizer {
         // A forwarded request is also checked without a key, which must not replace its path.
         if !name.is_empty() || action == Action::List {
             request::note_path(mount.as_str(), &[name]);
+        }
+        if action != Action::Read {
+            charge_to(caller);
         }
         let basis = || caller.permissions.basis(action, mount.as_str(), key);
         let basis = self.identity(caller).map(|identity| (identity, basis()));

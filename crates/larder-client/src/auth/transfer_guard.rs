@@ -112,6 +112,13 @@ impl TransferGuard {
         self.identity.limits().bytes_per_second.is_some()
     }
 
+    /// Returns whether the caller's policy allows the same transfer of another file.
+    pub(crate) fn allows(&self, path: &Path) -> bool {
+        let scope = Scope::File(path.key.name());
+        let request = AccessRequest { action: &self.action, mount: path.mount.as_str(), scope };
+        self.identity.authorize(&request, &self.context, self.is_delegated).allowed
+    }
+
     /// Charges `bytes` to the rate limit, waits if necessary, and rechecks the permission.
     ///
     /// Fails with `Denied` if the permission was revoked.

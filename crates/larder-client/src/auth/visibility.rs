@@ -139,14 +139,14 @@ impl Visibility {
     /// prefix that belongs to another access key, so it appears only if the caller may list the
     /// entire snapshot.
     pub fn lists_mount(&self, caller: &Caller, mount: &str) -> bool {
-        let is_snapshot =
-            self.authorizer.identity(caller).is_some_and(|it| it.origin(mount) != mount);
         let scope = Scope::Listing(Some(""), Some("/"));
         let all = AccessRequest { action: action::LIST, mount, scope };
-        if is_snapshot {
-            self.authorizer.evaluate(caller, &all).allowed
-        } else {
-            self.shows_mount(caller, mount)
+        match self.authorizer.identity(caller).filter(|it| it.origin(mount) != mount) {
+            Some(identity) => {
+                self.authorizer.evaluate(caller, &all).allowed
+                    && !identity.hides_others(&all, &caller.context())
+            }
+            None => self.shows_mount(caller, mount),
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{fs::File, sync::Arc, time::Duration};
 
-use larder_core::{FileStatus, MountName, OpenFile, Path, RangeSpec, Result};
+use larder_core::{FileStatus, MountName, Path, RangeSpec, Result};
 use larder_protocol::wire::{
     message::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
@@ -229,10 +229,12 @@ impl Filesystem {
     }
 
     /// Returns the file that `LocalFiles::local_file` would verify.
-    pub async fn unverified_local_file(&self, handle: &FileHandle) -> Option<Arc<OpenFile>> {
+    pub async fn unverified_local_file(&self, handle: &FileHandle) -> Option<crate::LocalFile> {
         let path = handle.path().clone();
         let status = handle.status().clone();
-        Some(self.worker.reads.whole_file(WholeFileRequest { path, status }).await.ok()??.file)
+        let whole =
+            self.worker.reads.whole_file(WholeFileRequest { path, status }).await.ok()??;
+        Some(crate::LocalFile::of(whole.extent))
     }
 
     /// Takes a local file out of the cache, so that the caller may change it. Returns `false` if

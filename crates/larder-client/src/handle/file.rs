@@ -72,7 +72,7 @@ pub(super) struct ReadHistory {
     /// Reads that bypassed the worker and have not been reported to it yet.
     repeated: Vec<ByteRange>,
     /// The bytes that this handle has read.
-    own_bytes: u64,
+    pub(super) own_bytes: u64,
     /// How far it has read from the start of the file without a gap.
     leading_bytes: u64,
     /// The bytes that all handles have read of this file, if they are being counted.

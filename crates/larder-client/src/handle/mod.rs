@@ -5,11 +5,13 @@
 //! `Stale`; they never mix versions. Sequential reads are detected (`prefetch`) and trigger
 //! readahead, as far as memory allows.
 
+mod checked_files;
 mod completion;
 mod file;
 mod local;
 mod opener;
 mod reader;
+mod verifier;
 
 pub(crate) use completion::FileCompleter;
 pub use file::FileHandle;

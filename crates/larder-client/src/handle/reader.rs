@@ -11,7 +11,7 @@ use larder_core::{
 };
 use larder_protocol::wire::{
     body::{Body, Chunk},
-    message::{CacheOutcome, ReadReply},
+    message::{CacheOutcome, ReadHead, ReadReply},
     service::ReadService,
 };
 use larder_rights::AccessControl;
@@ -24,8 +24,9 @@ use crate::{
     corruption::CorruptionRetries,
     extent::{VerifyResult, is_in_page_cache},
     mount_table::MountTable,
+    nowait,
     page_run::{PageRun, slice_length},
-    prefetch::{OpenModels, Prefetcher},
+    prefetch::{FileRead, OpenModels, Prefetcher},
     read::next_chunk,
     resources::Resources,
     window::{self, WindowCache},
@@ -227,7 +228,7 @@ impl HandleReader {
             let ReadReply { head, body } =
                 self.worker.with_timeout(self.worker.read(request)).await?;
             if rest == range {
-                self.prefetch_after_read(handle, range, head.outcome);
+                self.prefetch_after_read(handle, range, &head);
             }
             let done = usize::try_from(rest.start - range.start).expect("within the slice");
             let corrupt = self.copy_body(handle, body, &mut rest, &mut into[done..]).await?;
@@ -292,6 +293,11 @@ impl HandleReader {
         reply.is_ok_and(|reply| reply.head.outcome == CacheOutcome::Hit)
     }
 
+    /// Returns whether this node has cached the entire file.
+    pub fn is_all_cached(&self, handle: &FileHandle) -> bool {
+        self.prefetcher.worker.cached_bytes(handle.content) == handle.content.length
+    }
+
     /// Copies a body to the start of `into`, advancing `rest`. Stops at a corrupt page and returns
     /// the range of its extent.
     async fn copy_body(
@@ -303,17 +309,23 @@ impl HandleReader {
     ) -> Result<Option<ByteRange>> {
         while !rest.is_empty() {
             let chunk = self.worker.with_timeout(next_chunk(&mut body)).await?;
-            let needs_disk = match &chunk {
-                Chunk::Resident { extent, part } => !is_in_page_cache(extent, *part),
-                Chunk::Bytes(_) => false,
+            let copied = match copy_from_memory(handle, &chunk, into) {
+                Some(copied) => copied,
+                None => {
+                    let needs_disk = match &chunk {
+                        Chunk::Resident { extent, part } => !is_in_page_cache(extent, *part),
+                        Chunk::Bytes(_) => false,
+                    };
+                    let _waiting = needs_disk.then(|| request::wait(Wait::Disk));
+                    if needs_disk {
+                        // This extent needs disk I/O, so yield first: the first poll must not
+                        // block, and later polls run on threads that may.
+                        tokio::task::yield_now().await;
+                    }
+                    self.copy_chunk(handle, chunk, into)?
+                }
             };
-            let _waiting = needs_disk.then(|| request::wait(Wait::Disk));
-            if needs_disk {
-                // This extent needs disk I/O, so yield first: the first poll must not block, and
-                // later polls run on threads that may.
-                tokio::task::yield_now().await;
-            }
-            match self.copy_chunk(handle, chunk, into)? {
+            match copied {
                 ChunkResult::Bytes(count) => {
                     rest.start += count as u64;
                     into = &mut into[count..];
@@ -325,15 +337,23 @@ impl HandleReader {
     }
 
     /// Prefetches the data likely to follow the read that is being served.
-    fn prefetch_after_read(&self, handle: &FileHandle, range: ByteRange, outcome: CacheOutcome) {
+    fn prefetch_after_read(&self, handle: &FileHandle, range: ByteRange, head: &ReadHead) {
         let length = handle.status.length;
+        let outcome = head.outcome;
         if range.end == length {
-            self.prefetcher.prefetch_siblings(
-                &handle.runtime,
-                &handle.path,
-                handle.guard.as_ref(),
-                outcome,
-            );
+            let is_whole = handle.reads.lock().own_bytes >= length / 2;
+            let path = &handle.path;
+            let guard = handle.guard.as_ref();
+            let read = FileRead {
+                path,
+                head,
+                guard,
+                is_open: true,
+                is_whole,
+                attributes: false,
+                began_at: None,
+            };
+            self.prefetcher.prefetch_siblings(&handle.runtime, read);
         }
         // `Part` is no evidence: a cached range that spans two segments is reported so too.
         if outcome == CacheOutcome::Miss {
@@ -394,6 +414,21 @@ impl HandleReader {
             }
         }
     }
+}
+
+/// Copies an extent that needs no window in one system call, if it is in the kernel's page cache.
+fn copy_from_memory(handle: &FileHandle, chunk: &Chunk, into: &mut [u8]) -> Option<ChunkResult> {
+    let Chunk::Resident { extent, part } = chunk else { return None };
+    let target = into.get_mut(..slice_length(*part))?;
+    if !window::is_needless(handle.content, extent, *part)
+        || !nowait::fill(&extent.file, extent.offset, target)
+    {
+        return None;
+    }
+    Some(match PageRun::of(extent, None).verify(*part, target) {
+        VerifyResult::Good => ChunkResult::Bytes(target.len()),
+        VerifyResult::Bad(_) => ChunkResult::Corrupt(extent.range),
+    })
 }
 
 fn too_long() -> Error {

@@ -12,6 +12,7 @@
 
 use std::{
     any::Any,
+    fs::File,
     io,
     ops::Range,
     os::fd::{AsRawFd, BorrowedFd},
@@ -29,32 +30,46 @@ use super::{FileMmap, bus_error::page_size};
 
 /// Memory pages queried per `mincore` call.
 const MINCORE_PAGES: usize = 1024;
+/// The number of `cachestat(2)`, which is the same on x86-64 and ARM64.
+const SYS_CACHESTAT: libc::c_long = 451;
 
 /// Bytes in the page cache that have just been verified.
 #[derive(derive_more::Debug)]
 #[debug("MappedBytes({length:?})")]
 pub struct MappedBytes {
-    map: Arc<FileMmap>,
-    /// The offset of the bytes in the mapping.
-    at: usize,
+    source: SendSource,
     length: usize,
-    /// The file, if the bytes are sent with `sendfile`.
-    sendfile_source: Option<Arc<OpenFile>>,
     _hold: Option<Arc<dyn Any + Send + Sync>>,
 }
 
+enum SendSource {
+    /// Sent with `sendmsg`, from this offset in the mapping.
+    Mapping { map: Arc<FileMmap>, at: usize },
+    /// Sent with `sendfile`. A failure breaks `map`, if that is what vouches for the bytes.
+    File { file: Arc<OpenFile>, offset: u64, map: Option<Arc<FileMmap>> },
+}
+
 impl MappedBytes {
-    /// Wraps this range of the extent's file; `None` unless `map` covers it.
-    pub(crate) fn new(
+    /// Wraps this range of the extent's file for `sendmsg`; `None` unless `map` covers it.
+    pub(crate) fn of_mapping(
         map: Arc<FileMmap>,
         bytes: &Range<u64>,
         extent: &Extent,
-        use_sendfile: bool,
     ) -> Option<Self> {
         let length = usize::try_from(bytes.end - bytes.start).ok()?;
         let at = map.find(bytes.start, length)?;
-        let sendfile_source = use_sendfile.then(|| Arc::clone(&extent.file));
-        Some(Self { map, at, length, sendfile_source, _hold: extent.hold.clone() })
+        Some(Self { source: SendSource::Mapping { map, at }, length, _hold: extent.hold.clone() })
+    }
+
+    /// Wraps this range of the extent's file for `sendfile`.
+    pub(crate) fn of_file(
+        map: Option<Arc<FileMmap>>,
+        bytes: &Range<u64>,
+        extent: &Extent,
+    ) -> Option<Self> {
+        let length = usize::try_from(bytes.end - bytes.start).ok()?;
+        let source = SendSource::File { file: Arc::clone(&extent.file), offset: bytes.start, map };
+        Some(Self { source, length, _hold: extent.hold.clone() })
     }
 
     /// Returns the number of bytes.
@@ -75,19 +90,24 @@ impl MappedBytes {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let head = &head[head_sent..];
-        if let Some(file) = &self.sendfile_source {
-            if !head.is_empty() {
+        let (map, at) = match &self.source {
+            SendSource::Mapping { map, at } => (map, at),
+            SendSource::File { .. } if !head.is_empty() => {
                 return Ok(send(socket, head, SendFlags::MORE | SendFlags::NOSIGNAL)?);
             }
-            let mut offset = self.map.offset + (self.at + body_sent) as u64;
-            let count = sendfile(socket, &***file, Some(&mut offset), self.length - body_sent)?;
-            self.map.is_broken.fetch_or(count == 0, Ordering::Relaxed);
-            return Ok(count);
-        }
+            SendSource::File { file, offset, map } => {
+                let mut offset = offset + body_sent as u64;
+                let count = sendfile(socket, &***file, Some(&mut offset), self.length - body_sent)?;
+                if let (0, Some(map)) = (count, map) {
+                    map.is_broken.store(true, Ordering::Relaxed);
+                }
+                return Ok(count);
+            }
+        };
         let parts = [
             libc::iovec { iov_base: head.as_ptr().cast_mut().cast(), iov_len: head.len() },
             libc::iovec {
-                iov_base: with_exposed_provenance_mut(self.map.start + self.at + body_sent),
+                iov_base: with_exposed_provenance_mut(map.start + at + body_sent),
                 iov_len: self.length - body_sent,
             },
         ];
@@ -110,9 +130,24 @@ impl MappedBytes {
         if error.raw_os_error() != Some(libc::EFAULT) {
             return Err(error);
         }
-        self.map.is_broken.store(true, Ordering::Relaxed);
+        map.is_broken.store(true, Ordering::Relaxed);
         Ok(0)
     }
+}
+
+/// Returns whether the page cache has all of these bytes, without mapping them. Before Linux 6.5,
+/// and on overlayfs, the answer is always no.
+pub(crate) fn is_known_in_memory(file: &File, bytes: &Range<u64>) -> bool {
+    // `struct cachestat_range`, and `struct cachestat`, which begins with the cached pages.
+    let range = [bytes.start, bytes.end - bytes.start];
+    let mut counts = [0_u64; 5];
+    // SAFETY: both arrays have the layout of the kernel's structs, and outlive the call.
+    #[expect(unsafe_code, reason = "there is no safe wrapper for cachestat")]
+    let result = unsafe {
+        libc::syscall(SYS_CACHESTAT, file.as_raw_fd(), range.as_ptr(), counts.as_mut_ptr(), 0)
+    };
+    let page = page_size() as u64;
+    result == 0 && counts[0] == bytes.end.div_ceil(page) - bytes.start / page
 }
 
 impl FileMmap {

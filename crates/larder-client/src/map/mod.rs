@@ -17,7 +17,9 @@ mod mmap_cache;
 mod verified_pages;
 
 pub use mapped::MappedBytes;
+pub(crate) use mapped::is_known_in_memory;
 pub(crate) use mmap_cache::{MmapCache, REGION};
+pub(crate) use verified_pages::VerifiedFiles;
 
 use std::{
     collections::BTreeMap,
@@ -89,17 +91,10 @@ impl Drop for LazyMmap {
     }
 }
 
-/// The memory mappings of one open file, keyed by address, and the record of its recently verified
-/// pages.
+/// The memory mappings of one open file, keyed by address.
 #[derive(Debug, Default)]
 struct FileMappings {
     by_address: Mutex<BTreeMap<usize, Arc<FileMmap>>>,
-    verified: verified_pages::VerifiedPages,
-}
-
-/// Returns the record of a file's recently verified pages.
-pub(crate) fn verified_pages(file: &OpenFile) -> Option<&verified_pages::VerifiedPages> {
-    file.companion(|_| FileMappings::default()).map(|maps| &maps.verified)
 }
 
 /// A read-only memory mapping of part of a file.

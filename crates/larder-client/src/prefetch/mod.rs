@@ -6,7 +6,7 @@
 //! | sequential | forward reads of an open file; extends the read's own fetch | `sequential` |
 //! | stride | reads at a constant stride, backwards or with gaps | `stride` |
 //! | ranges | a stride in requests for ranges of a file that is not open | `ranges` |
-//! | siblings | small files read in order; all over a tree | `siblings`; the worker's `trees/` |
+//! | siblings | files read in order; in no order | `siblings`; the worker's `trees/` |
 //! | model | reads of the tensors of a model file | `model` |
 //! | announced | the caller's own list | `batch/announcer.rs` |
 //! | completion | a partly cached file that is read again and again | `handle/completion.rs` |
@@ -41,7 +41,7 @@ use larder_protocol::wire::message::{CacheOutcome, LoadReply};
 use self::stride::{ReadSource, StrideDetector};
 pub(crate) use self::{
     model::{HeaderParser, OpenModel, OpenModels},
-    prefetcher::Prefetcher,
+    prefetcher::{FileRead, Prefetcher},
     ranges::{ActiveRead, RangeReadTracker},
     sequential::SequentialReads,
     siblings::SiblingPrefetcher,

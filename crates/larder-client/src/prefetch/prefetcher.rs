@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use larder_core::{
     ByteRange, Clock, FileStatus, Freshness, MemoryBudget, PAGE_SIZE, Path, Predictor,
-    PrefetchScheduler, Result,
+    PrefetchScheduler, Result, TaskKind,
 };
 use larder_protocol::wire::{
-    message::{CacheOutcome, LoadPart, LoadReply, LoadRequest, ReadHead},
-    service::LoadService,
+    message::{
+        CacheOutcome, ListReply, ListRequest, ListStart, LoadPart, LoadReply, LoadRequest, ReadHead,
+    },
+    service::{LoadService, MetadataService},
 };
 use tokio::runtime;
 
@@ -18,7 +20,11 @@ use crate::{
     auth::{TransferGuard, TransferLimiter},
     mount_table::MountTable,
     prefetch::{
-        ActiveRead, PrefetchPlan, RangeReadTracker, SiblingPrefetcher, siblings::PrefetchLimits,
+        ActiveRead, PrefetchPlan, RangeReadTracker, SiblingPrefetcher,
+        siblings::{
+            DueListing, FirstRead, LoadCount, PrefetchLimits, PrefetchOutcome, Reach, ScanStep,
+            TreeScans, ancestors,
+        },
     },
     resources::Resources,
     worker_link::WorkerLink,
@@ -33,8 +39,26 @@ pub(crate) struct Prefetcher {
     pub(crate) worker: Arc<WorkerLink<dyn LoadService>>,
     pub(super) budget: MemoryBudget,
     pub(super) clock: Clock,
+    pub(crate) trees: TreeScans,
+    metadata: Arc<WorkerLink<dyn MetadataService>>,
     mounts: Arc<MountTable>,
     transfers: Arc<TransferLimiter>,
+}
+
+/// A read that stands for its file in a scan.
+#[derive(Clone, Copy)]
+pub(crate) struct FileRead<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) head: &'a ReadHead,
+    pub(crate) guard: Option<&'a TransferGuard>,
+    /// Whether the reader has opened the file through its directory.
+    pub(crate) is_open: bool,
+    /// Whether it wants the file's data, and not only a header or a footer.
+    pub(crate) is_whole: bool,
+    /// Whether it needs attributes with the data.
+    pub(crate) attributes: bool,
+    /// Set if `head` may have waited for a prefetch of the file.
+    pub(crate) began_at: Option<LoadCount>,
 }
 
 impl Prefetcher {
@@ -46,6 +70,8 @@ impl Prefetcher {
             worker: WorkerLink::new(&resources.worker.loads, &resources.clock),
             budget: resources.budget.clone(),
             clock: resources.clock.clone(),
+            trees: TreeScans::default(),
+            metadata: WorkerLink::new(&resources.worker.metadata, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
             transfers: Arc::clone(transfers),
         })
@@ -75,29 +101,89 @@ impl Prefetcher {
         status: &FileStatus,
         range: ByteRange,
     ) -> impl Future<Output = Result<LoadReply>> + use<> {
-        self.load(predictor, path, Some(LoadPart { status: status.clone(), range }))
+        let worker = Arc::clone(&self.worker);
+        let part = Some(LoadPart { status: status.clone(), range });
+        let predictor = Some(predictor);
+        let request = LoadRequest { part, predictor, ..LoadRequest::whole(path.clone()) };
+        async move { worker.with_timeout(worker.load(request)).await }
     }
 
-    /// Prefetches the files likely to be read next. Called when a read reaches the end of a file.
+    /// Prefetches the files likely to be read after this one.
     pub(crate) fn prefetch_siblings(
-        &self,
+        self: &Arc<Self>,
         runtime: &runtime::Handle,
-        read: &Path,
-        guard: Option<&TransferGuard>,
-        outcome: CacheOutcome,
+        read: FileRead<'_>,
     ) {
+        let FileRead { path, head, guard, is_open, is_whole, attributes, began_at } = read;
         let predictor = Predictor::Siblings;
         let bytes = self.window_max(predictor);
         // Limit the number of files by memory too: each fetch holds at least one page, however
         // small the file.
         let files = (bytes / PAGE_SIZE).min(self.scheduler.room(predictor) as u64) as usize;
-        let limits = PrefetchLimits { files, bytes };
-        for path in self.siblings.record_read(read, outcome == CacheOutcome::Hit, limits) {
+        let limits = PrefetchLimits { files, bytes, reach: Reach::DIRECTORY };
+        let was_resident = head.outcome == CacheOutcome::Hit;
+        let mut step = ScanStep::default();
+        if is_whole && let Some(outcome) = &head.live {
+            let was_predicted = is_open && self.siblings.has_predicted(path);
+            let length = head.status.length;
+            let now = self.clock.elapsed();
+            let read =
+                FirstRead { path, length, was_resident, outcome, began_at, was_predicted, now };
+            step = self.trees.record_read(read, limits);
+        }
+        if is_open {
+            let files = if step.is_followed { 0 } else { files };
+            let room = head.is_first_read().then(|| self.worker.room_for_unread());
+            let bytes = room.map_or(bytes, |it| bytes.min(it.max(head.status.length)));
+            let limits = PrefetchLimits { files, bytes, ..limits };
+            step.files.extend(self.siblings.record_read(path, was_resident, limits));
+        }
+        for path in step.files.into_iter().filter(|it| guard.is_none_or(|guard| guard.allows(it))) {
             self.transfers.charge(guard, &path);
-            let siblings = Arc::clone(&self.siblings);
-            let load = self.load(predictor, &path, None);
-            let prefetch = async move { siblings.record_outcome(&path, &load.await) };
-            self.scheduler.spawn(runtime, predictor, prefetch);
+            let request =
+                LoadRequest { predictor: Some(predictor), attributes, ..LoadRequest::whole(path) };
+            self.scheduler.spawn(runtime, predictor, Arc::clone(self).load_sibling(request));
+        }
+        if let Some(due) = step.listing
+            && let Some(room) = self.worker.room_for_scan(path, &head.status)
+        {
+            TaskKind::Prefetch.spawn_on(runtime, Arc::clone(self).list_tree(due, room));
+        }
+    }
+
+    async fn load_sibling(self: Arc<Self>, request: LoadRequest) {
+        let path = request.path.clone();
+        let outcome = match self.worker.with_timeout(self.worker.load(request)).await {
+            Ok(LoadReply { not_kept_bytes: 1.., .. }) => PrefetchOutcome::NotCached,
+            Ok(LoadReply { fetched_bytes: 0, .. }) => PrefetchOutcome::AlreadyCached,
+            Ok(_) => PrefetchOutcome::Fetched,
+            // The file's reader gets the error.
+            Err(_) => return,
+        };
+        self.siblings.record_outcome(&path, outcome);
+        self.trees.record_outcome(&path, outcome);
+    }
+
+    /// Gets the files that follow a reader in key order. The program's own listing of that tree, or
+    /// of one around it, costs no request. Errors are ignored.
+    async fn list_tree(self: Arc<Self>, DueListing { root, after }: DueListing, room: u64) {
+        let request = |root: &Path, start| ListRequest {
+            delimiter: None,
+            ..ListRequest::for_directory(root, start)
+        };
+        let first_page = |root: &Path| request(root, ListStart::Beginning);
+        let listed =
+            ancestors(&root).find(|it| self.metadata.has_page(first_page(it), after.as_str()));
+        if let Some(root) = listed
+            && let Ok(ListReply { page, .. }) = self.metadata.fetch_page(first_page(&root)).await
+            && (page.next.is_none()
+                || page.entries.get(page.entries.len() / 2).is_some_and(|it| after < it.key))
+        {
+            return self.trees.record_page(root, &page, room);
+        }
+        let rest = request(&root, ListStart::After(after.to_string()));
+        if let Ok(reply) = self.metadata.fetch_page(rest).await {
+            self.trees.record_page(root, &reply.page, room);
         }
     }
 
@@ -128,17 +214,5 @@ impl Prefetcher {
         let used = self.budget.used();
         let total = self.budget.total();
         if used > total / 2 { 0 } else { self.scheduler.allowance(predictor).min(total / 4) }
-    }
-
-    fn load(
-        &self,
-        predictor: Predictor,
-        path: &Path,
-        part: Option<LoadPart>,
-    ) -> impl Future<Output = Result<LoadReply>> + use<> {
-        let worker = Arc::clone(&self.worker);
-        let predictor = Some(predictor);
-        let request = LoadRequest { part, predictor, ..LoadRequest::whole(path.clone()) };
-        async move { worker.with_timeout(worker.load(request)).await }
     }
 }

@@ -79,11 +79,12 @@ impl BodyReader {
     async fn next(&mut self) -> Result<Option<BodyBytes>> {
         while !self.rest.is_empty() {
             if let Some((extent, part)) = self.resident.take() {
-                if let Some(mapped) = self.map_next(&extent, part) {
+                let mapped = self.map_next(&extent, part);
+                if std::mem::take(&mut self.wants_sendfile) {
+                    self.enable_sendfile().await;
+                }
+                if let Some(mapped) = mapped {
                     self.resident = Some((extent, part));
-                    if self.wants_sendfile {
-                        self.enable_sendfile().await;
-                    }
                     return Ok(Some(BodyBytes::Mapped(mapped)));
                 }
                 match self.read_next(extent, part).await? {

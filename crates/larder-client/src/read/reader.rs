@@ -8,6 +8,7 @@ use larder_protocol::wire::{
     message::{ReadOrigin, ReadRequest},
     service::ReadService,
 };
+use tokio::runtime;
 
 use super::{
     body::{BodyBytes, BodyReader},
@@ -20,7 +21,7 @@ use crate::{
     auth::{Authorizer, DelegatedAuth, TransferGuard, TransferLimiter},
     corruption::CorruptionRetries,
     mount_table::MountTable,
-    prefetch::{ActiveRead, Prefetcher},
+    prefetch::{ActiveRead, FileRead, Prefetcher},
     resources::Resources,
     usage::UsageAccount,
     worker_link::WorkerLink,
@@ -28,6 +29,8 @@ use crate::{
 
 /// Maximum restarts of a read whose object was overwritten concurrently.
 const STALE_RETRIES_MAX: u32 = 3;
+/// A request for this much of a file's start is the first part of its download.
+const PART_MIN: u64 = 5 << 20;
 
 /// Options for [`crate::Filesystem::read`].
 #[derive(Debug, Clone, Default)]
@@ -96,7 +99,7 @@ impl StreamReader {
         let options = ReadOptions { to_socket: options.to_socket && !is_limited, ..options };
         let account = self.authorizer.usage().account(caller, path.mount.as_str(), path.key.name());
         let mut stream = if guard.as_ref().is_some_and(|it| it.is_delegated) {
-            let find = || self.read_version(path, options.clone(), &account);
+            let find = || self.read_version(path, options.clone(), &account, guard.as_ref());
             Box::pin(
                 self.delegated.with_delegated_auth(caller, &mut access, path, find, |it| {
                     &it.head.status.version
@@ -104,7 +107,8 @@ impl StreamReader {
             )
             .await?
         } else {
-            access.record_result(self.read_version(path, options, &account).await)?
+            access
+                .record_result(self.read_version(path, options, &account, guard.as_ref()).await)?
         };
         access.record_version(&stream.head.status, stream.head.outcome);
         access.follow_outcome(&stream.head);
@@ -123,6 +127,7 @@ impl StreamReader {
         path: &Path,
         options: ReadOptions,
         account: &Arc<UsageAccount>,
+        guard: Option<&TransferGuard>,
     ) -> Result<ReadStream> {
         let file = self.mounts.file_id(path)?;
         let active = match options.span {
@@ -133,7 +138,7 @@ impl StreamReader {
         };
         let mut attempts = 0;
         loop {
-            match self.begin(path, &options, active.clone(), account).await {
+            match self.begin(path, &options, active.clone(), account, guard).await {
                 // The file was overwritten between the metadata lookup and the first byte. The
                 // worker has invalidated the old metadata, so the next attempt reads the new
                 // version from the start.
@@ -155,6 +160,7 @@ impl StreamReader {
         options: &ReadOptions,
         active: Option<ActiveRead>,
         account: &Arc<UsageAccount>,
+        guard: Option<&TransferGuard>,
     ) -> Result<ReadStream> {
         let request = ReadRequest {
             path: path.clone(),
@@ -166,11 +172,20 @@ impl StreamReader {
             observer: Some(Arc::clone(account) as _),
             origin: options.origin,
         };
+        let began_at = Some(self.prefetcher.trees.ended_loads());
         let mut reply = self.worker.with_timeout(self.worker.read(request)).await?;
         if let Some(active) = active.as_ref().filter(|active| active.is_regular) {
             self.prefetcher.prefetch_next_ranges(active, path, &reply.head);
         }
         let range = reply.head.range.unwrap_or(ByteRange::new(0, 0));
+        let head = &reply.head;
+        let is_whole = range.start == 0 && range.end >= (head.status.length / 2).min(PART_MIN);
+        if is_whole && head.is_first_read() && options.origin == ReadOrigin::Client {
+            let attributes = options.attributes;
+            let read =
+                FileRead { path, head, guard, is_open: false, is_whole, attributes, began_at };
+            self.prefetcher.prefetch_siblings(&runtime::Handle::current(), read);
+        }
         let mut reader = BodyReader {
             source: Arc::clone(&self.bodies),
             path: path.clone(),

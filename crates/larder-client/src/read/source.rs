@@ -4,13 +4,13 @@
 use std::{ops::Range, sync::Arc};
 
 use larder_core::{ByteRange, Clock, Error, Extent, MemoryBudget, MemoryLease, Result};
-use larder_protocol::wire::service::ReadService;
+use larder_protocol::wire::service::{LoadService, ReadService};
 use larder_rights::AccessControl;
 
 use crate::{
     buffer::BufferPool,
     corrupt_parquet::CorruptParquetFiles,
-    map::{MappedBytes, MmapCache},
+    map::{MappedBytes, MmapCache, VerifiedFiles},
     resources::Resources,
     worker_link::{REPLY_WAIT_MAX, WorkerLink},
 };
@@ -24,6 +24,8 @@ pub(super) const MAPPED_MIN: u64 = 16 << 10;
 pub(crate) struct BodySource {
     pub(super) buffers: BufferPool,
     pub(super) mmap_cache: MmapCache,
+    pub(super) verified: VerifiedFiles,
+    pub(super) loads: Arc<dyn LoadService>,
     pub(super) worker: Arc<WorkerLink<dyn ReadService>>,
     pub(super) rights: Arc<AccessControl>,
     pub(super) corrupt_parquet: Arc<CorruptParquetFiles>,
@@ -36,6 +38,8 @@ impl BodySource {
         Arc::new(Self {
             buffers: BufferPool::new(resources.budget.total()),
             mmap_cache: MmapCache::new(&resources.budget),
+            verified: VerifiedFiles::new(&resources.budget),
+            loads: Arc::clone(&resources.worker.loads),
             worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
             rights: Arc::clone(&resources.rights),
             corrupt_parquet: Arc::clone(&resources.corrupt_parquet),
@@ -49,7 +53,7 @@ impl BodySource {
         let bytes = (pages.length() >= MAPPED_MIN).then(|| file_range(extent, pages))?;
         let map =
             self.mmap_cache.map(&extent.file, &bytes).filter(|map| map.is_in_memory(&bytes))?;
-        MappedBytes::new(map, &bytes, extent, true)
+        MappedBytes::of_file(Some(map), &bytes, extent)
     }
 
     /// Leases memory for one buffer. Waits, with a timeout, while slow readers hold the entire

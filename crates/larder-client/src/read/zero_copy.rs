@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sends bytes to a socket directly from the page cache, for data that is read repeatedly.
 
-use std::os::unix::fs::MetadataExt;
+use std::{cell::OnceCell, os::unix::fs::MetadataExt};
 
 use larder_core::{ByteRange, Extent, NO_PUNCH_BIT, page::SMALL_FILE_MAX};
 use larder_protocol::wire::message::WholeFileRequest;
@@ -12,16 +12,18 @@ use super::{
 };
 use crate::{
     buffer::BUFFER_SIZE,
-    extent::VerifyResult,
-    map::{MappedBytes, REGION, verified_pages},
+    extent::{VerifyResult, verify_in_memory},
+    map::{MappedBytes, REGION, is_known_in_memory},
     page_run::PageRun,
 };
 
 /// Maximum bytes per `sendfile` call.
 const SENDFILE_MAX: u64 = 1 << 20;
+/// A file above the cache's capacity divided by this is too large to be evicted as a whole.
+const CAPACITY_DIVISOR: u64 = 4;
 
 impl BodyReader {
-    /// Maps and verifies the first piece of `part`. Returns `None` to fall back to the buffered
+    /// Verifies the first piece of `part` in place. Returns `None` to fall back to the buffered
     /// path, which also handles corrupt pages.
     pub(crate) fn map_next(&mut self, extent: &Extent, part: ByteRange) -> Option<MappedBytes> {
         if !self.to_socket || part.length() < MAPPED_MIN || part.length() > self.rest.length() {
@@ -35,29 +37,49 @@ impl BodyReader {
             ByteRange::new(part.start, part.end.min((part.start + 1).next_multiple_of(REGION)));
         let (piece, pages) =
             first_piece(extent, part, if use_sendfile { SENDFILE_MAX } else { BUFFER_SIZE as u64 });
-        let map = self.source.mmap_cache.map(&extent.file, &file_range(extent, pages))?;
-        let verified = verified_pages(&extent.file)?;
-        if !map.is_in_memory(&file_range(extent, pages)) {
-            verified.invalidate();
-            return None;
+        let record = metadata.as_ref().map(|it| (it, self.source.verified.of(it)));
+        self.wants_sendfile = !use_sendfile
+            && self.rest.length() == self.status.length
+            && record.as_ref().is_some_and(|(file, verified)| verified.record_whole_read(file));
+        let bytes = file_range(extent, pages);
+        // A file that is sent with `sendfile` is mapped only if it must be verified again.
+        let mapping = OnceCell::new();
+        let map = || mapping.get_or_init(|| self.source.mmap_cache.map(&extent.file, &bytes));
+        if !((use_sendfile && is_known_in_memory(&extent.file, &bytes))
+            || map().as_ref().is_some_and(|map| map.is_in_memory(&bytes)))
+        {
+            if let Some((_, verified)) = record.as_ref().filter(|_| use_sendfile || map().is_some())
+            {
+                verified.invalidate();
+            }
+            // Without a mapping, the verification below finds out without waiting for the disk.
+            if !use_sendfile || map().is_some() {
+                return None;
+            }
         }
-        let verify =
-            || matches!(PageRun::of(extent, None).verify_mapped(pages, &map), VerifyResult::Good);
-        let is_good = metadata.map_or_else(verify, |it| {
-            verified.verify_cached(pages, &it, &self.source.clock, verify)
+        let verify = || {
+            let found = match map() {
+                Some(map) => Some(PageRun::of(extent, None).verify_mapped(pages, map)),
+                None => verify_in_memory(extent, pages),
+            };
+            matches!(found, Some(VerifyResult::Good))
+        };
+        let is_good = record.map_or_else(verify, |(file, verified)| {
+            verified.verify_cached(pages, file, &self.source.clock, verify)
         });
-        self.wants_sendfile =
-            is_own_file && !use_sendfile && self.rest.length() == self.status.length;
-        if is_good {
-            MappedBytes::new(map, &file_range(extent, piece), extent, use_sendfile)
-        } else {
-            None
+        let map = is_good.then(|| mapping.into_inner().flatten())?;
+        match use_sendfile {
+            true => MappedBytes::of_file(map, &file_range(extent, piece), extent),
+            false => MappedBytes::of_mapping(map?, &file_range(extent, piece), extent),
         }
     }
 
     /// Asks the worker never to hole-punch a repeatedly read file, so that it can be sent with
     /// `sendfile`. From then on the file is evicted only as a whole.
     pub(crate) async fn enable_sendfile(&mut self) {
+        if self.status.length > self.source.loads.cache_capacity() / CAPACITY_DIVISOR {
+            return;
+        }
         let request = WholeFileRequest { path: self.path.clone(), status: self.status.clone() };
         // Ignore a failure: the file is then served by copying instead.
         let _ = self.source.worker.whole_file(request).await;

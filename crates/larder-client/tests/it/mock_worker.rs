@@ -26,7 +26,7 @@ use larder_protocol::{
         message::{
             CacheOutcome, LeafRequest, ListEntry, ListPage, ListReply, ListRequest, ListStart,
             PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply,
-            StatRequest, WholeFileRequest,
+            StatRequest, WholeFile, WholeFileRequest,
         },
         service::{MetadataService, ReadService},
     },
@@ -47,6 +47,8 @@ pub(crate) struct MockWorker {
     pub(crate) unversioned: Mutex<Vec<&'static str>>,
     /// Whether files are also offered as complete local files.
     pub(crate) whole: Mutex<bool>,
+    /// How long ago those files were filled.
+    pub(crate) fill_age: Mutex<Option<Duration>>,
     /// If set, extents carry a validity stamp from these generations.
     pub(crate) generations: Mutex<Option<Arc<Generations>>>,
     /// The number of repeated reads reported, and their total bytes.
@@ -184,21 +186,16 @@ impl ReadService for MockWorker {
         *repeated = (repeated.0 + reads.ranges.len() as u64, repeated.1 + bytes);
     }
 
-    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
+    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<WholeFile>> {
         let entry = self.entry(&request.path)?;
         if entry.status.version != request.status.version || !*self.whole.lock().unwrap() {
             return Ok(None);
         }
         let range = ByteRange::new(0, entry.status.length);
         let checksums = entry.bytes.chunks(PAGE).map(crc32c).collect();
-        Ok(Some(Extent {
-            file: entry.file,
-            offset: 0,
-            range,
-            checksums,
-            hold: None,
-            validity: None,
-        }))
+        let file = entry.file;
+        let extent = Extent { file, offset: 0, range, checksums, hold: None, validity: None };
+        Ok(Some(WholeFile { extent, fill_age: *self.fill_age.lock().unwrap() }))
     }
 
     async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {

@@ -81,6 +81,8 @@ implement!(LoadService [] {
     fn set_read_permissions(&self, _: Arc<dyn ReadPermissions>) {}
     fn cached_bytes(&self, _: FileContent) -> u64 { 0 }
     fn cache_capacity(&self) -> u64 { 0 }
+    fn room_for_unread(&self) -> u64 { 0 }
+    fn room_for_scan(&self, _: &Path, _: &FileStatus) -> Option<u64> { None }
     fn charge(&self, _: Path, _: &str) {}
 });
 

@@ -47,3 +47,21 @@ impl Span {
             .filter(|it| it.start < it.end)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_leaves_exactly_the_bytes_outside_it() {
+        let ending_at = |end| (0..end).map(move |start| Span { start, end, ..Span::WHOLE });
+        let spans = Vec::from_iter((1..5).flat_map(ending_at));
+        let bytes = |span: Span| span.start..span.end;
+        for &span in &spans {
+            for &cut in spans.iter().filter(|it| it.overlaps(span)) {
+                let outside = bytes(span).filter(|it| !bytes(cut).contains(it));
+                assert!(span.without(cut).flat_map(bytes).eq(outside), "{span:?} {cut:?}");
+            }
+        }
+    }
+}

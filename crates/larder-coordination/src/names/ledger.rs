@@ -278,3 +278,30 @@ impl SessionRecord {
         self.effect_end <= now && (self.is_revoked || self.heard + silence_max <= now)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_index_finds_exactly_the_claims_that_block() {
+        use ClaimKind::{
+            Delegation, Entries, NewDirectory, NewExclusiveFile, NewFile, Overwrite, Tree, Update,
+        };
+        let mut claims = Vec::new();
+        for name in ["d", "d/e", "d/e/f", "dd"] {
+            let claim = |kind, end| Claim { uri: format!("s3://lake/{name}{end}"), kind };
+            let of_files = [NewFile, NewExclusiveFile, NewDirectory, Overwrite, Update];
+            claims.extend(of_files.map(|kind| claim(kind, "")));
+            claims.extend([Update, Entries, Tree, Delegation].map(|kind| claim(kind, "/")));
+        }
+        let mut ledger = ClaimLedger::default();
+        let held = HeldClaims { ticket: Ticket(1), claims: claims.clone() };
+        ledger.admit(1, SessionId(1), vec![held], Duration::ZERO);
+        for wanted in &claims {
+            let found = BTreeSet::from_iter(ledger.blockers(2, wanted).map(|it| &it.claim));
+            let blocking = BTreeSet::from_iter(claims.iter().filter(|it| it.blocks(wanted)));
+            assert_eq!(found, blocking, "{wanted:?}");
+        }
+    }
+}

@@ -469,6 +469,21 @@ mod tests {
     }
 
     #[test]
+    fn a_delegation_ends_with_its_session() {
+        let mut table = NameTable::default();
+        let claim = Claim { uri: "s3://lake/f".into(), kind: ClaimKind::Update };
+        let arbiter = ArbiterId { node: 1, process: 0 };
+        let session = Session { arbiter, id: crate::names::messages::SessionId(1) };
+        table.begin_session(session, table.generation());
+        let call = table.begin("update", vec![claim.clone()], ClaimOrder::Last);
+        table.ask(call, session, None);
+        assert!(table.hold_granted(call, session, vec![claim.directory().into()], Duration::ZERO));
+        assert!(table.is_delegated(&claim));
+        table.end_session(Duration::ZERO);
+        assert!(!table.is_delegated(&claim));
+    }
+
+    #[test]
     fn a_grant_that_a_recall_has_overtaken_delegates_nothing() {
         let mut table = NameTable::default();
         let claim = Claim { uri: "s3://lake/f".into(), kind: ClaimKind::Update };

@@ -17,7 +17,7 @@ use pin_project_lite::pin_project;
 use tokio::task::coop;
 
 use super::{BusyGuard, TaskKind};
-use crate::{Cause, WithCause};
+use crate::{Cause, Payer, WithCause, WithPayer};
 
 thread_local! {
     /// Whether the innermost [`Tracked`] that is being polled has reached a pending [`Standby`].
@@ -29,7 +29,7 @@ pin_project! {
     pub struct Tracked<F> {
         // Dropped first, because its destructors may spawn more work.
         #[pin]
-        work: WithCause<F>,
+        work: WithCause<WithPayer<F>>,
         tracker: Tracker,
     }
 }
@@ -85,8 +85,11 @@ impl TaskKind {
             Self::Job => Some(Cause::Job),
             _ => Cause::current(),
         };
+        // These outlive the request that happens to start them.
+        let is_for_everyone = matches!(self, Self::Revalidation | Self::Job);
+        let payer = if is_for_everyone { None } else { Payer::current() };
         Tracked {
-            work: Cause::scope_if(cause, work),
+            work: Cause::scope_if(cause, Payer::scope_if(payer, work)),
             tracker: Tracker { kind: self, busy: Some(self.begin()), suspendable: None },
         }
     }

@@ -92,6 +92,10 @@ impl Activity {
         self.advanced().timeline.adopt_waits(of_peer);
     }
 
+    pub(super) fn account(&self) -> Option<Arc<dyn WaitAccount>> {
+        self.0.state.lock().account.clone()
+    }
+
     pub(super) fn replace_account(
         &self,
         new: Option<Arc<dyn WaitAccount>>,

@@ -14,6 +14,7 @@ use std::{
 };
 
 use super::{Activity, Phase, RequestTrace, TraceContext, Wait, WaitGuard, activity::run_in};
+use crate::Payer;
 
 thread_local! {
     static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
@@ -25,6 +26,9 @@ thread_local! {
 pub trait WaitAccount: Debug + Send + Sync {
     /// Adds the time that a request has waited in `phase`.
     fn add_wait(&self, phase: Phase, time: Duration);
+
+    /// Returns who pays for the store requests of that caller.
+    fn payer(&self) -> Option<Payer>;
 }
 
 /// What is recorded about a request.
@@ -59,6 +63,13 @@ impl Scope {
                 *self = Self::Recorded(activity.clone());
                 activity
             }
+        }
+    }
+
+    fn account(&self) -> Option<Arc<dyn WaitAccount>> {
+        match self {
+            Self::Running { account, .. } => account.clone(),
+            Self::Recorded(activity) => activity.account(),
         }
     }
 
@@ -160,6 +171,32 @@ pub fn note_account(to: Arc<dyn WaitAccount>) {
         Scope::Running { account, .. } => account.replace(to),
         Scope::Recorded(activity) => activity.replace_account(Some(to)),
     });
+}
+
+/// Names who pays for the current request, unless it has an account.
+pub fn note_payer(payer: impl FnOnce() -> Option<Payer>) {
+    if with_scope(|scope| scope.account().is_none()) == Some(true)
+        && let Some(payer) = payer()
+    {
+        note_account(Arc::new(payer));
+    }
+}
+
+impl Payer {
+    /// Returns the payer of the current request, or else that of the future that is being polled.
+    pub fn current() -> Option<Self> {
+        let account = with_scope(|scope| scope.account()).flatten();
+        account.and_then(|it| it.payer()).or_else(Self::of_scope)
+    }
+}
+
+/// The account of a request whose waits are not summed up.
+impl WaitAccount for Payer {
+    fn add_wait(&self, _phase: Phase, _time: Duration) {}
+
+    fn payer(&self) -> Option<Payer> {
+        Some(self.clone())
+    }
 }
 
 /// Records that the current request asks the node at `address`.

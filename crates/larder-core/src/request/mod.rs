@@ -37,7 +37,7 @@ use std::{sync::LazyLock, time::Duration};
 pub use activity::{Activity, SharedWork, WaitGuard};
 pub use current::{
     PendingWait, WaitAccount, adopt_waits, count_bytes, describe_waits, inherit, note_account,
-    note_path, note_peer, trace_context, wait, waiting,
+    note_path, note_payer, note_peer, trace_context, wait, waiting,
 };
 pub use histogram::{BUCKET_BOUNDS, LatencySeries};
 pub use labels::{FrontEnd, Outcome, Phase, RequestClass, RequestInfo, Requester, Wait};

@@ -51,7 +51,7 @@ fn tree_matches_the_store() {
     assert_eq!(mounted.read("nothing").unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(mounted.read("a.txt/x").unwrap_err().kind(), ErrorKind::NotADirectory);
     assert!(mounted.count("lookup", "ENOENT") > 0);
-    assert!(mounted.count("read", "ok") > 0);
+    assert!(mounted.count("open", "ok") > 0);
 }
 
 #[test]

@@ -23,7 +23,7 @@ use larder_client::{
         CacheOutcome, CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest,
         LeaveReport, ListEntry, ListPage, ListReply, ListRequest, ListStart, PartReply,
         PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
-        WholeFileRequest, WorkerReport,
+        WholeFile, WholeFileRequest, WorkerReport,
     },
 };
 use larder_core::{
@@ -232,7 +232,7 @@ impl ReadService for MockStore {
 
     fn record_reads(&self, _reads: RepeatedReads) {}
 
-    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
+    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<WholeFile>> {
         let key = request.path.key.as_str();
         let Some((file, hold)) = self.local.lock().unwrap().get(key).cloned() else {
             return Ok(None);
@@ -243,7 +243,8 @@ impl ReadService for MockStore {
         let bytes = self.objects.lock().unwrap()[key].bytes.clone();
         let range = ByteRange::new(0, bytes.len() as u64);
         let checksums = bytes.chunks(PAGE_SIZE as usize).map(crc32c).collect();
-        Ok(Some(Extent { file, offset: 0, range, checksums, hold: Some(hold), validity: None }))
+        let extent = Extent { file, offset: 0, range, checksums, hold: Some(hold), validity: None };
+        Ok(Some(WholeFile { extent, fill_age: None }))
     }
 
     async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {

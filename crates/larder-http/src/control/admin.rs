@@ -12,7 +12,8 @@ use axum::{
 use futures::{future::BoxFuture, stream::BoxStream};
 use larder_client::{Caller, lock_report::ClusterLocks};
 use larder_control::{
-    BenchBody, BenchLine, Check, Diagnosis, FuseFeature, ReloadReport, RunningConfig,
+    BenchBody, BenchLine, BundleLine, Check, Diagnosis, FuseFeature, ReloadReport, RunningConfig,
+    SupportFiles,
 };
 use larder_core::Error;
 use tokio::{sync::watch, time::timeout};
@@ -38,6 +39,13 @@ pub trait NodeAdmin: Debug + Send + Sync {
 
     /// Returns the locks and claims of all nodes.
     fn locks(self: Arc<Self>) -> BoxFuture<'static, ClusterLocks>;
+
+    /// Returns what each node contributes to a support bundle.
+    fn bundle(self: Arc<Self>)
+    -> BoxFuture<'static, Result<BoxStream<'static, BundleLine>, Error>>;
+
+    /// Returns this node's files for a support bundle.
+    fn support_files(self: Arc<Self>) -> BoxFuture<'static, Result<SupportFiles, Error>>;
 
     /// Starts measuring the reads of a path. Dropping the stream stops that.
     fn bench(
@@ -85,7 +93,10 @@ impl AdminSlot {
         self.0.borrow().as_ref().map(|admin| admin.outages()).unwrap_or_default()
     }
 
-    pub(super) async fn wait(&self) -> Result<Arc<dyn NodeAdmin>, Error> {
+    /// Returns the administration, once the process has started.
+    ///
+    /// Fails with `Unavailable` if that takes too long.
+    pub async fn wait(&self) -> Result<Arc<dyn NodeAdmin>, Error> {
         let mut slot = self.0.subscribe();
         let filled = timeout(STARTUP_WAIT_MAX, slot.wait_for(Option::is_some)).await;
         let admin = filled.ok().and_then(|filled| filled.ok()?.clone());

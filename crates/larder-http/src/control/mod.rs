@@ -21,6 +21,6 @@ pub use admin::{AdminSlot, NodeAdmin};
 pub(crate) use jobs::{free, set_job_state};
 pub use mounts::MountControl;
 pub use restart::RestartHook;
-pub(crate) use routes::overview;
+pub(crate) use routes::{cat, overview};
 pub use socket::ControlFrontEnd;
 pub use stores::StoreProbe;

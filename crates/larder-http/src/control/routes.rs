@@ -13,7 +13,10 @@ use axum::{
 use futures::StreamExt;
 use http::{
     HeaderValue, StatusCode,
-    header::{CONTENT_LENGTH, CONTENT_TYPE},
+    header::{
+        CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
+        X_CONTENT_TYPE_OPTIONS,
+    },
 };
 use larder_client::filesystem::BarrierKind;
 use larder_client::{
@@ -47,7 +50,7 @@ pub(crate) struct SinceQuery {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct CatQuery {
+pub(crate) struct CatQuery {
     path: String,
     offset: Option<u64>,
     length: Option<u64>,
@@ -89,6 +92,7 @@ pub(super) fn router(context: HttpContext) -> Router {
         .route("/v1/cache", post(cache))
         .route("/v1/flush", post(flush))
         .route("/v1/bench", post(bench))
+        .route("/v1/bundle", post(bundle))
         .route("/v1/snapshots", post(snapshots::handle_request))
         .merge(admin::router(context.admin.clone()))
         .merge(change::router())
@@ -142,7 +146,7 @@ async fn stat(call: Call, PathParam(path): PathParam) -> JsonReply<StatResponse>
     Ok(Json(StatResponse { path: shown, status, age, outcome }))
 }
 
-async fn cat(call: Call, Params(query): Params<CatQuery>) -> Result<Response, ApiError> {
+pub(crate) async fn cat(call: Call, Params(query): Params<CatQuery>) -> Result<Response, ApiError> {
     let path: Path = query.path.parse()?;
     let span = match (query.offset.unwrap_or(0), query.length) {
         (0, None) => RangeSpec::All,
@@ -163,8 +167,15 @@ async fn cat(call: Call, Params(query): Params<CatQuery>) -> Result<Response, Ap
     });
     let mut response = Response::new(Body::from_stream(body));
     response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(length));
-    let binary = HeaderValue::from_static("application/octet-stream");
-    response.headers_mut().insert(CONTENT_TYPE, binary);
+    // A browser must save the file, and never show or run it.
+    for (name, value) in [
+        (CONTENT_TYPE, "application/octet-stream"),
+        (CONTENT_DISPOSITION, "attachment"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (CONTENT_SECURITY_POLICY, "sandbox"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
     Ok(response)
 }
 
@@ -177,6 +188,10 @@ async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainRes
 async fn bench(call: Call, JsonBody(body): JsonBody<BenchBody>) -> Result<Response, ApiError> {
     let admin = call.context.admin.wait().await?;
     Ok(jobs::ndjson_response(admin.bench(call.caller, &body)?))
+}
+
+async fn bundle(call: Call) -> Result<Response, ApiError> {
+    Ok(jobs::ndjson_response(call.context.admin.wait().await?.bundle().await?))
 }
 
 async fn cache(call: Call, JsonBody(body): JsonBody<CacheRequest>) -> JsonReply<Vec<DiskReport>> {

@@ -22,19 +22,42 @@ async function useKey(id, secret) {
   signer = { id, secret: await importKey(utf8(`AWS4${secret}`)) };
 }
 
+const ALGORITHM = "AWS4-HMAC-SHA256";
+/** For how many seconds the link of a download can be used. */
+const LINK_SECONDS = 60;
+
+/** The time and the scope of a signature that is made now. */
+function signingScope() {
+  const instant = new Date().toISOString().replace(/[-:]|\.\d+/g, "");
+  return { instant, scope: `${instant.slice(0, 8)}/us-east-1/larder/aws4_request` };
+}
+
+/** @param {CryptoKey} secret @param {{instant: string, scope: string}} when @param {string[]} request */
+async function sign(secret, { instant, scope }, request) {
+  const text = [ALGORITHM, instant, scope, await sha256Hex(request.join("\n"))].join("\n");
+  for (const part of scope.split("/")) secret = await importKey(await crypto.subtle.sign("HMAC", secret, utf8(part)));
+  return hex(await crypto.subtle.sign("HMAC", secret, utf8(text)));
+}
+
 /** @param {string} method @param {URL} url @param {string} body @returns {Promise<Record<string, string>>} */
 async function signature(method, url, body) {
   if (!signer) return {};
-  let { id, secret } = signer;
-  const instant = new Date().toISOString().replace(/[-:]|\.\d+/g, "");
-  const scope = `${instant.slice(0, 8)}/us-east-1/larder/aws4_request`;
-  const headers = `host:${url.host}\nx-amz-date:${instant}\n`;
-  const request = [method, url.pathname, url.search.slice(1), headers, "host;x-amz-date", await sha256Hex(body)];
-  const text = ["AWS4-HMAC-SHA256", instant, scope, await sha256Hex(request.join("\n"))].join("\n");
-  for (const part of scope.split("/")) secret = await importKey(await crypto.subtle.sign("HMAC", secret, utf8(part)));
-  const sum = hex(await crypto.subtle.sign("HMAC", secret, utf8(text)));
-  const authorization = `AWS4-HMAC-SHA256 Credential=${id}/${scope}, SignedHeaders=host;x-amz-date, Signature=${sum}`;
-  return { "x-amz-date": instant, authorization };
+  const { id, secret } = signer;
+  const when = signingScope();
+  const headers = `host:${url.host}\nx-amz-date:${when.instant}\n`;
+  const sum = await sign(secret, when, [method, url.pathname, url.search.slice(1), headers, "host;x-amz-date", await sha256Hex(body)]);
+  const authorization = `${ALGORITHM} Credential=${id}/${when.scope}, SignedHeaders=host;x-amz-date, Signature=${sum}`;
+  return { "x-amz-date": when.instant, authorization };
+}
+
+/** Returns a URL that needs no header. @param {string} route @param {string} path */
+async function presign(route, path) {
+  if (!signer) throw new Error("Enter a key first.");
+  const when = signingScope();
+  const fields = { Algorithm: ALGORITHM, Credential: `${signer.id}/${when.scope}`, Date: when.instant, Expires: `${LINK_SECONDS}`, SignedHeaders: "host" };
+  const query = [...Object.entries(fields).map(([name, it]) => `X-Amz-${name}=${uriEncode(it)}`), `path=${uriEncode(path)}`].join("&");
+  const sum = await sign(signer.secret, when, ["GET", `/api/v1/${route}`, query, `host:${location.host}\n`, "host", "UNSIGNED-PAYLOAD"]);
+  return `/api/v1/${route}?${query}&X-Amz-Signature=${sum}`;
 }
 
 /** @param {string} route @param {object} [payload] */

@@ -65,6 +65,8 @@ function clearKey(reason) {
   signOuts++;
   for (const id of [...Object.keys(SECTIONS), "snapshots", "datasets", "explained", "jobs-error", "mount", "node"]) show(byId(id));
   byId("path").value = "";
+  forgetFiles();
+  knownDatasets = new Map();
   document.title = "Larder";
   document.body.classList.remove("has-key", "is-owner");
   hideCursor();
@@ -80,22 +82,34 @@ async function showResult(id, result) {
 }
 
 /** Listing snapshots costs store requests, so it is not refreshed automatically. */
-const listSnapshots = () => showResult("snapshots", callApi(`snapshots?path=${uriEncode(`/${byId("mount").value}`)}`).then(snapshots));
+const listSnapshots = () => showResult("snapshots", callApi(`snapshots?path=${uriEncode(`/${byId("mount").value}`)}`).then(snapshots, (error) =>
+  error.cause === 403 ? "This key may list nothing in this mount." : Promise.reject(error)));
 
-/** Each dataset costs listings too. */
-const DATASETS_MAX = 12;
+/** Each dataset costs listings too, so further ones are measured only on request. */
+const MEASURED_DATASETS_MAX = 12;
+
+/** The rows of the section Datasets. @type {Map<string, Api["Dataset"] | Error | null>} */
+let knownDatasets = new Map();
+let datasetsMeasuredAt = 0;
+
+/** @param {string} path @returns {Promise<Api["Dataset"] | Error>} */
+const measure = (path) => callApi(`dataset?path=${uriEncode(path)}`).catch((error) => error);
+
+const datasetTable = () =>
+  element("div", {}, datasets([...knownDatasets]), element("small", {}, knownDatasets.size ? `Measured ${DATE_TIME.format(datasetsMeasuredAt)}.` : ""));
 
 /** @param {string[]} paths */
-async function measure(paths) {
-  /** @type {[string, Api["Dataset"] | Error][]} */
-  const rows = [];
-  for (const path of paths.slice(0, DATASETS_MAX)) {
-    if (signer) rows.push([path, await callApi(`dataset?path=${uriEncode(path)}`).catch((error) => error)]);
-  }
-  return element("div", {}, datasets(rows), paths.length > rows.length ? `And ${paths.length - rows.length} more.` : "");
+async function measureDatasets(paths) {
+  const rows = new Map();
+  const began = Date.now();
+  for (const [at, path] of paths.entries()) rows.set(path, signer && at < MEASURED_DATASETS_MAX ? await measure(path) : null);
+  if (signer) [knownDatasets, datasetsMeasuredAt] = [rows, began];
+  return datasetTable();
 }
 
-const listDatasets = () => showResult("datasets", callApi("datasets").then(measure));
+const listDatasets = () => showResult("datasets", callApi("datasets").then(measureDatasets));
+/** @param {string} path */
+const describeDirectory = async (path) => datasets([[path, await measure(path)]]);
 
 /** Larder refuses to evict pinned files without `unpin`. @param {string} path @param {{unpin: boolean}} options */
 async function free(path, { unpin }) {
@@ -106,10 +120,37 @@ async function free(path, { unpin }) {
 
 /** The handler for each button of the path form. @type {Record<string, (path: string) => Promise<Part>>} */
 const ACTIONS = {
-  explain: (path) => callApi(`explain?path=${uriEncode(path)}`).then(explanation, (error) => (error.cause === 409 ? measure([path]) : Promise.reject(error))),
+  explain: (path) => (path.endsWith("/") ? describeDirectory(path) : callApi(`explain?path=${uriEncode(path)}`).then(explanation)),
   load: async (path) => element("p", {}, `Job ${(await callApi("load", { path })).id} started loading this path.`),
   free: (path) => free(path, { unpin: false }),
   unpin: async (path) => (confirm(`Release all pins at and below ${path}, including those of other teams, and evict the files?`) ? free(path, { unpin: true }) : ""),
+};
+
+/** Files that the store no longer has can still be freed. @param {string} action @param {string} typed */
+async function runAction(action, typed) {
+  const isFree = action === "free" || action === "unpin";
+  const { path } = await fetchPage(typed).catch((error) => (isFree && error.cause === 404 ? { path: typed } : Promise.reject(error)));
+  if (path === "/") throw new Error("Choose a mount or a path in one.");
+  const result = await ACTIONS[action](path);
+  if (signer && browsed) await browse(browsed.path);
+  return result;
+}
+
+/** The handler for each control with a path in a table. @type {Record<string, (path: string) => Promise<unknown>>} */
+const ROW_ACTIONS = {
+  async open(path) {
+    byId("path").value = path;
+    show(byId("explained"));
+    await browse(path);
+    byId("breadcrumbs")?.focus();
+  },
+  more: (path) => browse(path, browsed?.next ?? undefined),
+  measure: (path) => showResult("explained", describeDirectory(path)),
+  download: (path) => showResult("explained", download(path).then(() => "")),
+  measureDataset: (path) => showResult("datasets", measure(path).then((it) => {
+    if (knownDatasets.has(path)) knownDatasets.set(path, it);
+    return datasetTable();
+  })),
 };
 
 byId("insecure").hidden = isSecureContext;
@@ -140,13 +181,28 @@ byId("key").onsubmit = async (event) => {
   await refresh();
   if (!signer) return;
   byId("datasets").focus({ preventScroll: true });
-  await Promise.all([listSnapshots(), listDatasets()]);
+  await Promise.all([listSnapshots(), listDatasets(), browse("/")]);
 };
 
 byId("one").onsubmit = async (event) => {
   event.preventDefault();
-  await showResult("explained", ACTIONS[event.submitter?.getAttribute("value") ?? "explain"](byId("path").value));
+  const action = event.submitter?.getAttribute("value") ?? "open";
+  if (action === "open") return ROW_ACTIONS.open(byId("path").value);
+  await showResult("explained", runAction(action, byId("path").value));
   await refresh();
+};
+
+document.addEventListener("click", (event) => {
+  const control = event.target instanceof Element && event.target.closest("[data-path]");
+  if (!(control instanceof HTMLElement)) return;
+  event.preventDefault();
+  // The second click of a double click would hit what has taken the control's place.
+  if (event.detail < 2) ROW_ACTIONS[control.dataset.action ?? "open"](control.dataset.path ?? "/");
+});
+
+// A double click must not start two jobs.
+byId("one").onclick = (event) => {
+  if (event.detail > 1 && event.target instanceof HTMLButtonElement) event.preventDefault();
 };
 
 byId("jobs").onclick = async ({ target }) => {

@@ -17,6 +17,7 @@ const SCRIPT: &str = concat!(
     include_str!("cursor.js"),
     include_str!("performance.js"),
     include_str!("sections.js"),
+    include_str!("files.js"),
     include_str!("main.js")
 );
 

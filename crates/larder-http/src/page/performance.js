@@ -61,10 +61,3 @@ function trafficGraphs({ timeline }) {
     graph({ ...shared, title: "Requests by front end", unit: UNITS.rate, empty: "No requests", series: requests }),
     graph({ ...shared, title: "Errors", unit: UNITS.rate, empty: "No errors", series: errors }))];
 }
-
-/** Names the nodes that the graphs lack. @param {Api["Overview"]} overview */
-function missingFromGraphs(overview) {
-  const missing = selectedNodes(overview).filter((it) => !it.activity);
-  const names = missing.length > 3 ? `${missing.length} nodes` : missing.map(nodeName).join(", ");
-  return missing.length ? [styled("warn", `The graphs lack ${names}: no response. `)] : [];
-}

@@ -38,11 +38,19 @@ const keyName = (key) => (key === NO_KEY ? "no key" : key);
 /** @param {string} key */
 const teamName = (key) => (/^uid:\d+$/.test(key) ? withNote(key, "local user") : key);
 
-/** @param {Api["Rule"]} [share] */
-function shareUsage(share) {
+/** Names the nodes whose part a figure lacks. @param {Api["Overview"]} overview @param {string} subject */
+function lackingNodes(overview, subject) {
+  const missing = selectedNodes(overview).filter((it) => !it.figures);
+  const names = missing.length > 3 ? `${missing.length} nodes` : missing.map(nodeName).join(", ");
+  return missing.length ? element("p", { class: "warn" }, `${subject} lack ${names}: no response.`) : "";
+}
+
+/** @param {Api["Rule"] | undefined} share @param {Api["Overview"]} overview */
+function shareUsage(share, { node }) {
   if (!share) return "no share";
   const [used, limit] = [share.resident_bytes, share.quota_bytes ?? 0];
   if (!share.is_cluster_wide) return withNote(size(used), `of ${size(limit)} on each node`);
+  if (node) return withNote(size(used), `on this node; the share is ${size(limit)} in the cluster`);
   return withNote(styled("", bar(`Share of ${share.path}`, used, limit), size(used)), `of ${size(limit)}`);
 }
 
@@ -69,6 +77,9 @@ const FILES_LISTED_MAX = 100;
 const fileCount = (files) => `${count(files)} ${files === 1 ? "file" : "files"}`;
 /** @param {Api["Node"]} node */
 const hasStuckWrites = (node) => !!(node.stuck_files || node.pending_writes?.failing_files);
+
+/** A node that does not report may have some. @param {Api["Node"]} node */
+const hasPendingWrites = ({ pending_writes: it }) => !!(!it || it.files || it.kept_files);
 
 /** The cells for a node's pending, failing and set-aside files. @param {Api["Node"]} node */
 function pendingWrites({ pending_writes: it, figures, stuck_files }) {
@@ -141,22 +152,26 @@ const SECTIONS = {
     const shares = new Map(rules.filter((it) => it.path.startsWith("key ")).map((it) => [it.path.slice(4), it]));
     const [usages, pins] = [new Map(Object.entries(teams)), new Map(Object.entries(overview.team_pins))];
     // A key that was only denied has used nothing.
-    const readers = [...usages].filter(([, it]) => it.reads).map(([key]) => key);
+    const readers = [...usages].filter(([, it]) => it.reads || it.cost).map(([key]) => key);
     const keys = new Set([...shares.keys(), ...pins.keys(), ...readers.filter((it) => it !== NO_KEY)]);
-    const rows = [...keys].map((key) => [teamName(key), shareUsage(shares.get(key)), teamPins(pins.get(key)), ...teamReads(usages.get(key), overview)]);
+    const rows = [...keys].map((key) => [teamName(key), shareUsage(shares.get(key), overview), teamPins(pins.get(key)), ...teamReads(usages.get(key), overview)]);
     const keyless = usages.get(NO_KEY);
     return [
+      lackingNodes(overview, "These figures"),
       table("Teams", ["Team", "Share used", "Pinned", "Hits", "Cost", "Reads waited for"], rows),
-      pins.size ? element("small", {}, "A team's pins are those in directories that its key may write. They count against no share.") : "",
-      keyless?.reads ? element("small", {}, `Reads without a key: ${count(keyless.reads)}${overview.has_prices ? `, at a cost of ${money(keyless.cost)}` : ""}.`) : "",
+      pins.size ? element("small", {}, "A team's pins are those that were made for it, and others in directories that its key may write. Only the former count against its share.") : "",
+      keyless?.reads || keyless?.cost ? element("small", {}, `Reads without a key: ${count(keyless.reads)}${overview.has_prices ? `, at a cost of ${money(keyless.cost)}` : ""}.`) : "",
     ];
   },
 
   writes(overview) {
     const nodes = selectedNodes(overview).sort((a, b) => +hasStuckWrites(b) - +hasStuckWrites(a) || byAddress(a, b));
-    const pending = nodes.filter(({ pending_writes: it }) => !it || it.files || it.kept_files);
-    if (!pending.length) return [element("p", {}, "None. Every written file is in its store.")];
+    const pending = nodes.filter(hasPendingWrites);
+    const others = overview.nodes.filter((it) => !nodes.includes(it) && hasPendingWrites(it)).map(nodeName);
+    const elsewhere = others.length ? element("p", { class: "warn" }, `Files may be pending on ${others.join(", ")}.`) : "";
+    if (!pending.length) return [element("p", {}, others.length ? "None on this node." : "None. Every written file is in its store."), elsewhere];
     return [
+      elsewhere,
       table("Pending writes", ["Node", "Not uploaded yet", "Failing", "Set aside"], pending.map((it) => [nodeName(it), ...pendingWrites(it)])),
       element("small", {}, pending.length < nodes.length ? "The other nodes have none. " : "", "Run ", element("code", {}, "larder status --verbose"), " on a node to see its files."),
     ];
@@ -165,6 +180,8 @@ const SECTIONS = {
   bill(overview) {
     const { total, has_prices } = overview;
     return [
+      lackingNodes(overview, "These figures"),
+      signer && !overview.is_owner ? element("p", {}, "This is the bill of all teams together. Teams shows your key's part.") : "",
       definitionList({
         Spent: has_prices ? withNote(money(total.cost), "at the stores") : withNote("–", "no mount has prices"),
         Saved: has_prices ? withNote(money(total.saved_cost), "by reading from the cache") : "–",
@@ -176,7 +193,8 @@ const SECTIONS = {
     ];
   },
 
-  hits({ steps }) {
+  hits(overview) {
+    const { steps } = overview;
     const minutes = (steps[1].at - steps[0].at) / 60_000;
     const step = minutes < 60 ? "minute" : minutes === 60 ? "hour" : `${minutes / 60} hours`;
     const shared = { times: steps.map((it) => it.at), step: minutes * MINUTE, hasColumns: true };
@@ -184,6 +202,7 @@ const SECTIONS = {
     const fetched = steps.map(({ figures: it }) => (it.reads || it.store_bytes ? it.store_bytes : null));
     const busy = steps.filter(({ figures }) => figures.reads || figures.store_requests).reverse();
     return [
+      lackingNodes(overview, "These graphs"),
       element("div", { class: "charts" },
         graph({ ...shared, title: "Reads that hit the cache", unit: UNITS.ratio, empty: "No reads", series: [{ name: "Hits", style: 0, values: ratios }] }),
         graph({ ...shared, title: `Bytes from stores per ${step}`, unit: UNITS.bytes, empty: "No reads", series: [{ name: "Fetched", style: 0, values: fetched }] })),
@@ -199,7 +218,7 @@ const SECTIONS = {
     return [text, nodeLink("", "Show all nodes")];
   },
 
-  missing: missingFromGraphs,
+  missing: (overview) => [lackingNodes(overview, "The graphs")],
   latency: latencyGraphs,
   traffic: trafficGraphs,
 
@@ -221,8 +240,9 @@ const SECTIONS = {
     return [element("p", {}, summary), table("Nodes", ["Node", "State", "Share of data", "Reads", "Latency, p99", "Errors", "Disks"], rows)];
   },
 
-  mounts: ({ mounts }) => [
-    table("Mounts", ["Mount", "Store", "Limits", "Hits", "Requests", "From store"], mounts.map(({ figures, ...it }) => [
+  mounts: (overview) => [
+    lackingNodes(overview, "These figures"),
+    table("Mounts", ["Mount", "Store", "Limits", "Hits", "Requests", "From store"], overview.mounts.map(({ figures, ...it }) => [
       withNote(it.name, it.uri),
       it.error ? styled("bad", it.error) : "ok",
       it.held_reads || figures.throttled ? styled("warn", `${count(figures.throttled)} throttled, ${it.held_reads} waiting`) : "not reached",
@@ -231,6 +251,7 @@ const SECTIONS = {
   ],
 
   top: (overview) => signer ? [
+    lackingNodes(overview, "These figures"),
     missTable("Prefix", overview.prefixes),
     collapsible("By access key", missTable("Access key", overview.keys)),
     collapsible("By prefix and access key", missTable("Prefix and access key", overview.readers)),
@@ -250,12 +271,20 @@ const SECTIONS = {
 const snapshots = (all) =>
   table("Snapshots", ["Snapshot", "Created", "Files", "Size"], all.map((it) => [withNote(it.name, it.path), DATE_TIME.format(it.created), count(it.files), size(it.bytes)]));
 
-/** @param {[string, Api["Dataset"] | Error][]} all */
+/** @param {Api["Pin"]} pin */
+function pinTerms({ is_rule, is_everywhere, share, bytes, until }) {
+  if (is_rule) return `up to ${size(bytes)}, by its rule`;
+  return `${share ? `for ${share} ` : ""}${is_everywhere ? "on every node " : ""}until ${until ? DATE_TIME.format(until) : "released"}`;
+}
+
+/** A dataset that is `null` has not been measured. @param {[string, Api["Dataset"] | Error | null][]} all */
 const datasets = (all) =>
-  table("Datasets", ["Dataset", "Cached in the cluster", "Pinned", "To load"], all.map(([path, it]) => it instanceof Error ? [path, it.message, "", ""] : [
-    withNote(path, `${it.is_size_estimated ? "about " : ""}${count(it.files)} files, ${size(it.bytes)}`),
+  table("Datasets", ["Dataset", "Cached in the cluster", "Pinned", "To load"], all.map(([path, it]) => !it || it instanceof Error ? [
+    pathLink(path, path), it?.message ?? element("button", { "data-action": "measureDataset", "data-path": path, "aria-label": `Measure ${path}` }, "Measure"), "", "",
+  ] : [
+    withNote(pathLink(path, path), `${it.is_size_estimated ? "about " : ""}${count(it.files)} files, ${size(it.bytes)}`),
     styled("", bar(path, it.cached, 1), percent(it.cached, 1), it.error ? ` ± ${Math.ceil(100 * it.error)}` : ""),
-    it.pins.map((pin) => `${path.startsWith(pin.path) ? "" : `${pin.path} `}until ${pin.until ? DATE_TIME.format(pin.until) : "released"}`).join(", ") || "no",
+    it.pins.map((pin) => `${path.startsWith(pin.path) ? "" : `${pin.path} `}${pinTerms(pin)}`).join(", ") || "no",
     size(it.load_bytes),
   ]));
 

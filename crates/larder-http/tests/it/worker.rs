@@ -14,10 +14,10 @@ use larder_client::{
         CacheOutcome, CacheRequest, DiskReport, DiskState, Explanation, FreeReply, FreeRequest,
         LeafRequest, LeaveReport, ListEntry, ListPage, ListReply, ListRequest, MountReport,
         PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, RuleReport,
-        StatReply, StatRequest, WholeFileRequest, WorkerReport,
+        StatReply, StatRequest, WholeFile, WholeFileRequest, WorkerReport,
     },
 };
-use larder_core::{Error, Extent, FileStatus, Key, Path, Priority, Result, UnixMillis, Version};
+use larder_core::{Error, FileStatus, Key, Path, Priority, Result, UnixMillis, Version};
 use larder_protocol::wire::{
     body::{Chunk, StreamedBytes},
     service::{AdminService, MetadataService, ReadService},
@@ -76,7 +76,7 @@ impl ReadService for MockWorker {
 
     fn record_reads(&self, _reads: RepeatedReads) {}
 
-    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
+    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<WholeFile>> {
         Ok(None)
     }
 
@@ -205,6 +205,7 @@ impl AdminService for MockWorker {
                 cost: None,
                 cost_avoided: None,
                 last_error: Some("secret-host refused".into()),
+                failing_since: None,
                 omitted: Vec::new(),
             }],
             advice: CapacityAdvice::default(),

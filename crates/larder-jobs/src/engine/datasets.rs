@@ -35,14 +35,16 @@ pub struct DatasetRequest<'a> {
 impl Jobs {
     /// Returns the pins in effect.
     pub fn pins(&self) -> Vec<PinReport> {
-        let mut pins: Vec<_> = self.0.pins.list().into_iter().map(|(pin, _)| pin).collect();
-        pins.sort_by(|one, other| one.path.cmp(&other.path));
-        pins
+        self.0.pins.all()
+    }
+
+    fn pins_of_loads(&self) -> Vec<PinReport> {
+        self.0.pins.of_loads().into_iter().map(|(pin, _)| pin).collect()
     }
 
     /// Releases the pins at and below `path`, and returns them.
     ///
-    /// Fails if there are none.
+    /// Fails if there are none, or if the configuration keeps one.
     pub async fn release_pins(&self, path: &Path) -> Result<Vec<PinReport>> {
         let mut pins = self.pins();
         pins.retain(|it| it.path.parse().is_ok_and(|it| is_within(&it, path)));
@@ -51,7 +53,15 @@ impl Jobs {
                 "there is no pin at or below {path}; see `larder pins`"
             )));
         }
-        self.0.pins.release(|it| is_within(it, path)).await.map(|()| pins)
+        self.0.pins.release(|it| is_within(it, path)).await?;
+        match self.pins().into_iter().find(|it| it.is_rule && pins.contains(it)) {
+            Some(kept) => Err(Error::invalid(format!(
+                "{} stays pinned by a rule of the configuration; remove its `pin` there, and run \
+                 `larder reload`",
+                kept.path
+            ))),
+            None => Ok(pins),
+        }
     }
 
     /// Sets or removes the cluster's rule for `path`.
@@ -93,7 +103,8 @@ impl Jobs {
             let counts = try_join_all(covered.iter().map(|zone| survey.count_all(path, zone)));
             report = zones::combine(&covered, &counts.await?);
         }
-        let overlaps = |it: &str| it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
+        let overlaps =
+            |it: &str| it == "/" || it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
         let is_covered =
             |job: &Job| covered.iter().any(|it| zones::selects(&job.options.zones, &it.name));
         let mut jobs =
@@ -133,7 +144,7 @@ impl Jobs {
 
     /// Returns the zones of the pins that cover `path`. Empty stands for all zones.
     fn pinned_zones(&self, path: &Path) -> Vec<String> {
-        let mut pins = self.pins();
+        let mut pins = self.pins_of_loads();
         pins.retain(|it| it.path.parse().is_ok_and(|it| is_within(path, &it)));
         zones::union(pins.iter().map(|it| it.zones.as_slice()))
     }
@@ -155,25 +166,39 @@ impl Jobs {
         }
         let mut rest = JobOptions { pin_seconds: None, revision: None, ..options.clone() };
         (rest.bytes_per_second, rest.is_dry_run, rest.window, rest.zones) = Default::default();
+        (rest.is_everywhere, rest.share) = Default::default();
         if rest != JobOptions::default() {
-            return Err(Error::invalid(
-                "a pin covers a whole directory and counts against no share; omit other options",
-            ));
+            return Err(Error::invalid("a pin covers a whole directory; omit the filters"));
         }
         let path: Path = path.trim_end_matches('/').parse()?;
         let caller = user(*uid);
-        let request =
-            RoomRequest { path: &path, key: None, pins: true, is_everywhere: false, zone: None };
-        let rooms = zones::covered(filesystem, &path.mount, &options.zones).into_iter().filter_map(
-            |zone| {
-                let (room, limit) = zones::room_in(filesystem, &zone, request)?;
-                Some((room.saturating_sub(self.0.pins.bytes_beside(&path, &zone.name)), limit))
-            },
-        );
+        let covered = zones::covered(filesystem, &path.mount, &options.zones);
+        let is_everywhere = options.is_everywhere
+            || self.pins().iter().any(|it| it.is_everywhere && it.path == path.to_string());
+        let rooms = covered.iter().filter_map(|it| self.room_for_pin(&path, it, is_everywhere));
         let room = rooms.min();
         let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
         check_room(bytes, room.as_ref())?;
         if options.is_dry_run { Ok(()) } else { self.0.pins.pin(&path, bytes, None, options).await }
+    }
+
+    /// Returns how many bytes a pin of `path` may have in `zone`, and what limits that.
+    fn room_for_pin(&self, path: &Path, zone: &Zone, is_everywhere: bool) -> Option<(u64, String)> {
+        let room = |is_everywhere| {
+            let request = RoomRequest { path, key: None, pins: true, is_everywhere, zone: None };
+            zones::room_in(&self.0.filesystem, zone, request)
+        };
+        let (total, total_limit) = room(false)?;
+        let (smallest, node_limit) = room(true)?;
+        // A pin on every node takes the same part of the zone's room as of the smallest node's.
+        let copies = total.max(1) as f64 / smallest.max(1) as f64;
+        let left = total.saturating_sub(self.0.pins.bytes_beside(path, &zone.name, copies));
+        let rule = self.pins().into_iter().filter(|it| it.is_rule).max_by_key(|it| it.bytes);
+        let beside = rule.map(|it| format!(" beside the rule for {}", it.path)).unwrap_or_default();
+        Some(match is_everywhere {
+            true => ((left as f64 / copies) as u64, node_limit + &beside),
+            false => (left, total_limit + &beside),
+        })
     }
 
     /// Loads the pinned data again after a start or a change of owners, on the lowest node. The
@@ -181,7 +206,8 @@ impl Jobs {
     /// pins itself.
     pub(super) async fn reload_pins(self) {
         let mut peers = self.0.live_peers();
-        let mut due = self.pins().first().map(|_| self.0.clock().elapsed() + SETTLING_TIME);
+        let mut due =
+            self.pins_of_loads().first().map(|_| self.0.clock().elapsed() + SETTLING_TIME);
         // The start or a change of members before this node knew of any pin, as when it joins.
         let mut unaware_at =
             due.is_none().then(|| (self.0.clock().elapsed(), self.0.clock().now()));
@@ -191,14 +217,14 @@ impl Jobs {
             let now = self.0.clock().elapsed();
             let time = self.0.clock().now();
             if std::mem::replace(&mut peers, self.0.live_peers()) != peers {
-                match self.pins().is_empty() {
+                match self.pins_of_loads().is_empty() {
                     true => unaware_at = Some((now, time)),
                     false => due = Some(now + SETTLING_TIME),
                 }
             }
             if let Some((_, changed)) =
                 unaware_at.take_if(|(noticed, _)| *noticed + SETTLING_TIME <= now)
-                && self.has_zone_pin_from_before(changed)
+                && self.has_spreading_pin_from_before(changed)
             {
                 due = due.or(Some(now));
             }
@@ -232,9 +258,9 @@ impl Jobs {
                 .is_ok_and(|it| it.cached < 1.0 && it.loading.is_none())
     }
 
-    /// Returns whether a pin in a cluster of several zones has had no load since `time`. A new zone
-    /// has no previous owners to read from, so it depends on the reload.
-    fn has_zone_pin_from_before(&self, time: UnixMillis) -> bool {
+    /// Returns whether a pin on every node, or in several zones, has had no load since `time`. A
+    /// new node or zone takes over no copy of it, so it depends on the reload.
+    fn has_spreading_pin_from_before(&self, time: UnixMillis) -> bool {
         let has_zones = |path: Path| self.0.filesystem.admin().zones(&path.mount).len() > 1;
         let is_loaded = |pin: &PinReport| {
             let is_pin = |path: &str| path.trim_end_matches('/') == pin.path.trim_end_matches('/');
@@ -243,16 +269,20 @@ impl Jobs {
                     && matches!(&it.job.work, JobKind::Load { path } if is_pin(path))
             })
         };
-        self.pins().iter().any(|pin| pin.path.parse().is_ok_and(has_zones) && !is_loaded(pin))
+        self.pins_of_loads().iter().any(|pin| {
+            (pin.is_everywhere || pin.path.parse().is_ok_and(has_zones)) && !is_loaded(pin)
+        })
     }
 
     /// Returns the jobs that load the pinned files again. Each reachable zone gets its own job, so
     /// that a zone that is too small does not stop the others.
     fn reloads(&self) -> Vec<JobSpec> {
         let mut specs = Vec::new();
-        for (PinReport { path, .. }, options) in self.0.pins.list() {
+        for (PinReport { path, .. }, options) in self.0.pins.of_loads() {
             let Some((options, parsed)) = options.zip(path.parse::<Path>().ok()) else { continue };
             let mut covered = zones::covered(&self.0.filesystem, &parsed.mount, &options.zones);
+            // The pin outlives its team's share.
+            let options = JobOptions { share: None, ..options };
             let spec = JobSpec { options, ..JobSpec::new(JobKind::Load { path }) };
             if covered.len() == 1 && spec.options.zones.is_empty() {
                 specs.push(spec);

@@ -14,6 +14,7 @@ use larder_protocol::wire::job::JobKind;
 use larder_ufs::location::redact_credentials;
 
 use crate::{
+    Jobs, Namespace,
     engine::{listed_directories::expand_directories, scheduler::Scheduler, start::JobSpec},
     location::{directory::Location, local::canonicalize_existing},
     select::{
@@ -44,6 +45,13 @@ pub fn removes_files(work: &JobKind) -> bool {
     match work {
         JobKind::Copy(copy) => copy.moves || copy.removes_extra.is_some(),
         other => matches!(other, JobKind::Remove { .. }),
+    }
+}
+
+impl Jobs {
+    /// Returns the mounts and the FUSE mount point of this node.
+    pub fn namespace(&self) -> Namespace {
+        Namespace::new(&self.0.filesystem.mounts(), self.0.mountpoint.get().cloned())
     }
 }
 

@@ -42,8 +42,8 @@ impl Jobs {
         let has_share = self.has_share(key).await?;
         if has_share && pin_seconds.is_some() {
             return Err(Error::denied(format!(
-                "the key {key} is limited to a share of the cache, which a pin would not count \
-                 against; load without a pin, or have an owner run `larder load --pin`"
+                "the key {key} is limited to a share of the cache, so it may not pin; load \
+                 without a pin, or have an owner run `larder load --pin --as {key}`"
             )));
         }
         let share = has_share.then(|| key.to_owned());

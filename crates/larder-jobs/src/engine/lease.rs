@@ -248,12 +248,12 @@ mod tests {
     use futures::FutureExt;
     use larder_async_trait::async_trait;
     use larder_client::{Filesystem, FilesystemParts};
-    use larder_core::{Clock, Extent, MemoryBudget, Metrics, UnixMillis};
+    use larder_core::{Clock, MemoryBudget, Metrics, UnixMillis};
     use larder_protocol::wire::{
         job::JobUpdate,
         message::{
             LeafRequest, ListReply, ListRequest, PartReply, PartRequest, ReadReply, ReadRequest,
-            RepeatedReads, StatReply, StatRequest, WholeFileRequest,
+            RepeatedReads, StatReply, StatRequest, WholeFile, WholeFileRequest,
         },
         service::{MetadataService, ReadService},
     };
@@ -273,7 +273,7 @@ mod tests {
             unsupported()
         }
         fn record_reads(&self, _: RepeatedReads) {}
-        async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
+        async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<WholeFile>> {
             unsupported()
         }
         async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {

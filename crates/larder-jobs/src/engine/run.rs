@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use larder_core::{Cause, Error, Result, RetryPolicy};
+use larder_core::{Cause, Error, Payer, Result, RetryPolicy, WithCause, WithPayer};
 use larder_protocol::{
     member::WorkerId,
     wire::job::{Job, JobError, JobState, KeyRange, Upload, Voter},
@@ -176,9 +176,7 @@ impl JobRunner {
                         && scheduler.is_planner(&run.job, &nodes)
                     {
                         is_planning = true;
-                        tasks.spawn(
-                            Cause::Job.scope(Arc::clone(run).plan(round, Arc::clone(&listed))),
-                        );
+                        tasks.spawn(run.billed(Arc::clone(run).plan(round, Arc::clone(&listed))));
                     }
                     if let Some(next) = range.filter(|_| may_take && mine.len() < RANGES)
                         && let Ok(turn) = Arc::clone(&starting).try_lock_owned()
@@ -216,8 +214,13 @@ impl JobRunner {
     ) -> SubtaskResult {
         let at = range_id(&range);
         let work = self.process_range(range, files, &permits, turn);
-        let work = Box::pin(Cause::Job.scope(work));
+        let work = Box::pin(self.billed(work));
         SubtaskResult::KeyRange(at, self.under_lease(work).await)
+    }
+
+    /// Attributes the store requests of `work` to this job, and to the team that it loads for.
+    fn billed<F: Future>(&self, work: F) -> WithCause<WithPayer<F>> {
+        Cause::Job.scope(Payer::scope_if(self.job.options.share.as_deref().map(Payer::new), work))
     }
 
     /// Returns the next action, and whether its range may be claimed. Before a steal, this asks the

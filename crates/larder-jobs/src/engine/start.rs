@@ -117,12 +117,6 @@ impl JobSpec {
         {
             return Err(Error::invalid("--everywhere only applies to a load without --metadata"));
         }
-        if options.is_everywhere && options.pin_seconds.is_some() {
-            return Err(Error::invalid(
-                "a pin protects one copy of each file, and not one on each node; load with --pin \
-                 first, and then with --everywhere",
-            ));
-        }
         kinds::of(work).check_options(options, files.as_deref())
     }
 }

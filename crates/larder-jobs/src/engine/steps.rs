@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use larder_core::{Cause, Error, Result, TransferProgress, fence};
+use larder_core::{Cause, Error, Payer, Result, TransferProgress, fence};
 use tokio::task::{Id, JoinSet};
 
 use crate::task::step::StepOutcome;
@@ -24,8 +24,8 @@ impl RunningSteps {
         step: impl Future<Output = StepOutcome> + Send + 'static,
     ) {
         let progress = TransferProgress::default();
-        let id =
-            self.tasks.spawn(fence::inherit(progress.clone().scope(Cause::Job.scope(step)))).id();
+        let step = Cause::Job.scope(Payer::scope_if(Payer::current(), step));
+        let id = self.tasks.spawn(fence::inherit(progress.clone().scope(step))).id();
         self.progress.insert(id, (progress, length));
     }
 

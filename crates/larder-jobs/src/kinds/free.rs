@@ -47,12 +47,13 @@ impl Free {
         }
         let path: Path = self.path.parse()?;
         let overlaps = |pin: Path| self.contains(&path, &pin) || is_within(&path, &pin);
-        let mut pins: Vec<_> = context.pins.list().into_iter().map(|(pin, _)| pin.path).collect();
+        let mut pins: Vec<_> = context.pins.all().into_iter().map(|pin| pin.path).collect();
         pins.retain(|pin| pin.parse().is_ok_and(overlaps));
         if pins.is_empty() {
             return Ok(());
         }
         pins.sort();
+        pins.dedup();
         let more = match pins.len().saturating_sub(PINS_NAMED_MAX) {
             0 => String::new(),
             count => format!(" and {count} more"),

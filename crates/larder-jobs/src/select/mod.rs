@@ -3,5 +3,6 @@
 
 pub(crate) mod file_list;
 pub(crate) mod filter;
+pub(crate) mod namespace;
 pub(crate) mod pattern;
 pub(crate) mod spellings;

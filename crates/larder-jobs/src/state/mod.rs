@@ -3,6 +3,7 @@
 
 pub(crate) mod lease;
 pub(crate) mod ledger;
+mod pin;
 pub(crate) mod pins;
 pub(crate) mod range_table;
 pub(crate) mod rate;

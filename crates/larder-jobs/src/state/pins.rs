@@ -5,9 +5,6 @@
 //! from metadata that the cluster has cached. The node's worker then pins the files that the node
 //! owns. A released pin keeps its entry, so that a restarting node knows where to look for pages
 //! that are still marked.
-//!
-//! The zones of a pin are in its job options. Releases that don't know that field ignore such a
-//! pin, so they never load its files into other zones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,21 +15,21 @@ use std::{
 use futures::FutureExt;
 use larder_client::dataset::RoomRequest;
 use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
-use larder_core::{Error, Key, Path, Result, UnixMillis, unblock};
+use larder_core::{ByteSize, Error, Key, Path, Result, UnixMillis, unblock};
 use larder_protocol::{
     member::WorkerId,
     wire::{
         dataset::{PinReport, RuleReport},
         job::JobOptions,
-        table::{CachePolicy, TableFile},
+        table::{CachePolicy, PinPolicy, TableFile},
     },
 };
 use larder_replication::{Edit, Replica, ReplicatedMap, Replicator};
 use larder_tables::{Snapshot, SnapshotRef, TableReader};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
+use super::pin::Pin;
 use crate::zones;
 
 /// The name of the map, and of its file in the state directory.
@@ -41,28 +38,6 @@ const MAP: &str = "pins";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait before a table that could not be read is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-
-/// The value of an entry.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Pin {
-    directory: Path,
-    /// The location id of the directory's mount.
-    location: String,
-    /// The only node that the pin applies to, if the mount is not shared.
-    node: Option<WorkerId>,
-    /// `None` for a directory, or if the table was released.
-    snapshot: Option<SnapshotRef>,
-    /// A hash of the snapshot's files. A table that is created again repeats its versions.
-    digest: u64,
-    /// The options that load the files again. `None` if it was released, or made by 0.3.0.
-    #[serde(default)]
-    reload: Option<JobOptions>,
-    #[serde(default)]
-    until: Option<UnixMillis>,
-    /// The size of its files when it was made.
-    #[serde(default)]
-    bytes: u64,
-}
 
 /// The pins that this node has applied.
 #[derive(Debug, Default)]
@@ -126,7 +101,15 @@ impl Pins {
     ) -> Result<()> {
         let mount = self.filesystem.mount(&directory.mount)?;
         let files = snapshot.map(files_of).unwrap_or_default();
-        let JobOptions { mut table, bytes_per_second, pin_seconds, zones, .. } = options.clone();
+        let JobOptions {
+            mut table,
+            bytes_per_second,
+            pin_seconds,
+            zones,
+            is_everywhere,
+            share,
+            ..
+        } = options.clone();
         if let Some((table, Snapshot { reference, .. })) = table.as_mut().zip(snapshot) {
             (table.pin, table.delta_version) = (None, reference.delta_version);
             table.metadata_file = Some(reference.path.to_string());
@@ -138,7 +121,14 @@ impl Pins {
         files.iter().for_each(|file| digest.update(file.path.key.as_str().as_bytes()));
         let mut pin = Pin {
             directory: directory.clone(),
-            reload: Some(JobOptions { table, bytes_per_second, zones, ..JobOptions::default() }),
+            reload: Some(JobOptions {
+                table,
+                bytes_per_second,
+                zones,
+                is_everywhere,
+                share,
+                ..JobOptions::default()
+            }),
             until: pin_seconds.filter(|it| *it > 0).map(end).map(UnixMillis),
             location: mount.location_id(),
             node: (!mount.is_shared).then_some(self.id),
@@ -153,8 +143,14 @@ impl Pins {
             if let Some(earlier) = self.pins().get(&key).filter(|it| it.is_held()) {
                 pin.until = pin.until.zip(earlier.until).map(|(new, old)| new.max(old));
                 let zones = zones::union([pin.zones(), earlier.zones()]);
-                pin.reload = pin.reload.map(|reload| JobOptions { zones, ..reload });
+                let is_everywhere = is_everywhere || earlier.is_everywhere();
+                let share = pin
+                    .share()
+                    .or(earlier.share().filter(|it| self.share_bytes(it).is_some()))
+                    .map(str::to_owned);
+                pin.reload = pin.reload.map(|it| JobOptions { zones, is_everywhere, share, ..it });
             }
+            self.check_share(&key, &pin)?;
             if self.pins().get(&key) == Some(&pin) {
                 return Ok(());
             }
@@ -164,26 +160,80 @@ impl Pins {
         self.confirm(&[key]).await
     }
 
-    /// Returns the pins in effect, each with the options that load its files again.
-    pub(crate) fn list(&self) -> Vec<(PinReport, Option<JobOptions>)> {
+    fn share_bytes(&self, team: &str) -> Option<u64> {
+        let rules = self.filesystem.admin().rules();
+        let share = rules.iter().find(|it| it.path.strip_prefix("key ") == Some(team))?;
+        share.quota_bytes.filter(|_| share.is_cluster_wide)
+    }
+
+    /// Fails if `pin`, in place of the entry `key`, would make a team's pins exceed its share.
+    fn check_share(&self, key: &str, pin: &Pin) -> Result<()> {
+        let Some(team) = pin.share() else { return Ok(()) };
+        let Some(share) = self.share_bytes(team) else {
+            return Err(Error::invalid(format!(
+                "{team} has no share; run `larder keys set {team} --share SIZE`"
+            )));
+        };
+        let mut others = self.pins();
+        others.retain(|other, it| other != key && it.share() == Some(team));
+        let left = others.values().map(|it| it.bytes).fold(share, u64::saturating_sub);
+        if pin.bytes > left {
+            return Err(Error::invalid(format!(
+                "{} of files do not fit in the {} that pins leave of the share of {team}; release \
+                 a pin, or raise the share",
+                ByteSize(pin.bytes),
+                ByteSize(left)
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the pins in effect, whether a load or a rule has made them.
+    pub(crate) fn all(&self) -> Vec<PinReport> {
+        let of_rules = self.filesystem.admin().rules().into_iter().filter_map(|rule| {
+            let bytes = rule.pin_bytes.filter(|it| *it > 0 && rule.cache)?;
+            Some(PinReport { path: rule.path, is_rule: true, bytes, ..PinReport::default() })
+        });
+        let mut pins =
+            Vec::from_iter(self.of_loads().into_iter().map(|(pin, _)| pin).chain(of_rules));
+        pins.sort_by(|one, other| one.path.cmp(&other.path));
+        pins
+    }
+
+    /// Returns the pins that loads have made, each with the options that load its files again.
+    pub(crate) fn of_loads(&self) -> Vec<(PinReport, Option<JobOptions>)> {
         let describe = |pin: Pin| {
-            let zones = pin.zones().to_vec();
-            let Pin { directory, snapshot, until, reload, bytes, .. } = pin;
-            let path = directory.to_string();
-            let is_table = snapshot.is_some();
-            (PinReport { path, is_table, bytes, until, zones }, reload)
+            let report = PinReport {
+                path: pin.directory.to_string(),
+                is_table: pin.snapshot.is_some(),
+                is_rule: false,
+                bytes: pin.bytes,
+                until: pin.until,
+                zones: pin.zones().to_vec(),
+                is_everywhere: pin.is_everywhere(),
+                share: pin.share().map(str::to_owned),
+            };
+            (report, pin.reload)
         };
         self.pins().into_values().filter(Pin::is_held).map(describe).collect()
     }
 
-    /// Returns the size of a zone's pins that have no file in common with `path`.
-    pub(crate) fn bytes_beside(&self, path: &Path, zone: &str) -> u64 {
+    /// Returns the room that a zone's pins take beside one of `path`. A pin on every
+    /// node counts as so many `copies`.
+    pub(crate) fn bytes_beside(&self, path: &Path, zone: &str, copies: f64) -> u64 {
         let mut pins: Vec<_> = self.pins().into_values().filter(Pin::is_held).collect();
         pins.retain(|it| zones::selects(it.zones(), zone));
-        pins.retain(|it| !is_within(&it.directory, path) && !is_within(path, &it.directory));
+        let overlaps =
+            |it: &mut Pin| is_within(&it.directory, path) || is_within(path, &it.directory);
+        // The pin of `path` has one copy of the files that it shares with these.
+        let nested =
+            pins.extract_if(.., overlaps).filter(|it| it.is_everywhere() && it.directory != *path);
+        let further_copies: f64 = nested.map(|it| it.bytes as f64 * (copies - 1.0)).sum();
         let is_inner =
             |pin: &Pin| pins.iter().any(|it| it != pin && it.directory.covers(&pin.directory));
-        pins.iter().filter(|it| !is_inner(it)).map(|it| it.bytes).sum()
+        let outermost = pins.iter().filter(|it| it.is_everywhere() || !is_inner(it));
+        let size = |it: &Pin| it.bytes as f64 * if it.is_everywhere() { copies } else { 1.0 };
+        (outermost.map(size).sum::<f64>() + further_copies) as u64
     }
 
     /// Sets or removes the rule for `path`.
@@ -237,12 +287,22 @@ impl Pins {
         RuleReport { freshness_since: rule.freshness.map(|_| since), ..rule.clone() }
     }
 
-    /// Releases the pins whose directories match. Their files stay cached until they are evicted.
+    /// Releases the pins whose directories match, except those of the configuration. Their files
+    /// stay cached until they are evicted.
     pub(crate) async fn release(&self, is_match: impl Fn(&Path) -> bool) -> Result<()> {
         let mut keys = Vec::new();
         for (key, pin) in self.pins() {
             if pin.is_held() && is_match(&pin.directory) {
                 self.map.edit(&key, Edit::Put(json!(pin.released())))?;
+                keys.push(key);
+            }
+        }
+        for rule in self.rules() {
+            if rule.pin_bytes.is_some_and(|it| it > 0)
+                && rule.path.parse().is_ok_and(|it| is_match(&it))
+            {
+                let key = key_of(&rule.path);
+                self.map.edit(&key, Edit::Put(json!(RuleReport { pin_bytes: None, ..rule })))?;
                 keys.push(key);
             }
         }
@@ -351,16 +411,11 @@ impl Pins {
         if applied.changed.is_empty() && applied.rules.as_ref() == Some(&rules) {
             return Ok(());
         }
-        let here = applied.tables.values().filter(|it| self.is_in_zone(&it.pin));
-        let pinned = here.clone().filter(|it| it.pin.snapshot.is_some());
-        let tables = pinned.map(|it| (it.pin.directory.clone(), Arc::clone(&it.files))).collect();
-        let held = here.filter(|it| it.pin.is_held() && it.pin.snapshot.is_none());
-        let pinned_bytes =
-            held.clone().map(|it| (it.pin.directory.clone(), it.pin.bytes)).collect();
-        let directories = held.map(|it| it.pin.directory.clone()).collect();
+        let here =
+            applied.tables.values().filter(|it| it.pin.is_held() && self.is_in_zone(&it.pin));
+        let pins = here.map(AppliedPin::policy).collect();
         let changed = applied.changed.iter().cloned().collect();
-        let pinned =
-            CachePolicy { tables, directories, pinned_bytes, rules: rules.clone(), changed };
+        let pinned = CachePolicy { pins, rules: rules.clone(), changed };
         let filesystem = Arc::clone(&self.filesystem);
         unblock(move || filesystem.admin().set_cache_policy(pinned)).await??;
         applied.changed.clear();
@@ -382,21 +437,6 @@ impl Pins {
     }
 }
 
-impl Pin {
-    fn is_held(&self) -> bool {
-        self.snapshot.is_some() || self.reload.is_some()
-    }
-
-    /// Returns the zones that the pin is limited to, if any.
-    fn zones(&self) -> &[String] {
-        self.reload.as_ref().map_or(&[], |reload| &reload.zones)
-    }
-
-    fn released(self) -> Self {
-        Self { snapshot: None, reload: None, ..self }
-    }
-}
-
 impl AppliedPins {
     fn insert(&mut self, key: String, applied: AppliedPin) {
         self.changed.extend(applied.directories());
@@ -406,6 +446,16 @@ impl AppliedPins {
 }
 
 impl AppliedPin {
+    fn policy(&self) -> PinPolicy {
+        PinPolicy {
+            directory: self.pin.directory.clone(),
+            table_files: self.pin.snapshot.as_ref().map(|_| Arc::clone(&self.files)),
+            bytes: self.pin.bytes,
+            is_everywhere: self.pin.is_everywhere(),
+            share: self.pin.share().map(str::to_owned),
+        }
+    }
+
     /// Returns the table's directory, and those of its files that are elsewhere.
     fn directories(&self) -> BTreeSet<Path> {
         let outside = self.files.iter().filter(|file| !self.pin.directory.covers(&file.path));

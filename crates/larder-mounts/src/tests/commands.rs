@@ -25,7 +25,7 @@ async fn a_mount_is_added_changed_and_removed() {
 
     assert!(node.remove("lake").await.unwrap().mount.is_none());
     assert_eq!(node.record("lake"), None);
-    assert_refused(node.remove("lake").await, "no mount lake was added");
+    assert_refused(node.remove("lake").await, "there is no mount lake");
 }
 
 #[tokio::test(flavor = "multi_thread")]

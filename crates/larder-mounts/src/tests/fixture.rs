@@ -11,7 +11,7 @@ use std::{
 
 use larder_async_trait::async_trait;
 use larder_client::{Filesystem, FilesystemParts, MountRecord};
-use larder_cluster::{MountPeers, PeerMounts};
+use larder_cluster::MountPeers;
 use larder_control::{MountChangeBody, MountChangeResult, MountOperation, MountOrigin};
 use larder_core::{
     ByteSize, Clock, Error, MemoryBudget, Metrics, MountName, Random, Result, UnixMillis,
@@ -246,47 +246,34 @@ impl Link {
         let is_connected = self.site.connected.lock().unwrap().as_ref().is_none_or(has_both);
         self.site.members.lock().unwrap().get(address).filter(|_| is_connected)?.upgrade()
     }
-}
-
-#[async_trait]
-impl MountPeers for Link {
-    fn address(&self) -> &str {
-        &self.address
-    }
 
     fn member_addresses(&self) -> BTreeSet<String> {
         let members = self.site.members.lock().unwrap();
         members.keys().filter(|it| **it != self.address).cloned().collect()
     }
+}
 
-    fn reachable_addresses(&self) -> BTreeSet<String> {
-        let mut all = self.member_addresses();
-        all.retain(|it| self.reach(it).is_some());
-        all
-    }
-
-    fn has_seeds(&self) -> bool {
-        !self.member_addresses().is_empty()
+#[async_trait]
+impl MountPeers for Link {
+    fn seeds(&self) -> Vec<String> {
+        self.member_addresses().into_iter().collect()
     }
 
     async fn ask_about_mounts(&self, question: &Value, _: Duration) -> Vec<(String, Value)> {
         let mut answers = Vec::new();
-        for address in self.reachable_addresses() {
-            let node = self.reach(&address).unwrap();
+        for address in self.member_addresses() {
+            let Some(node) = self.reach(&address) else { continue };
             let answer = node.registry.answer_peer(question.to_string().as_bytes()).await;
             answers.push((address, serde_json::from_slice(&answer.unwrap()).unwrap()));
         }
         answers
     }
 
-    async fn wait_for_mount_reports(&self, _: &str, _: Option<String>) {}
-
-    async fn wait_for_peer_mounts(&self, _: Duration) -> Result<PeerMounts> {
-        let ask =
-            |by: String| Some(PeerMounts { mounts: self.reach(&by)?.registry.advertised(), by });
-        let mut answers = self.member_addresses().into_iter().filter_map(ask);
-        answers.find(|it| !it.mounts.is_empty()).ok_or_else(|| Error::unavailable("no answer"))
+    async fn ask_seeds_about_mounts(&self, question: &Value) -> Vec<(String, Value)> {
+        self.ask_about_mounts(question, Duration::MAX).await
     }
+
+    async fn wait_for_mount_reports(&self, _: &str, _: Option<String>) {}
 }
 
 #[async_trait]

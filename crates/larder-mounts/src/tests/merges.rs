@@ -87,7 +87,7 @@ async fn a_name_means_one_store_on_all_nodes() {
     assert_refused(a.add("pond", &site.store("b")).await, "node b: mount pond");
     let added = a.add("lake", &site.store("one")).await.unwrap();
     assert_eq!(added.warnings, ["node b keeps the lake of its configuration"]);
-    assert!(b.registry.list()[0].overrides_command);
+    assert!(b.registry.list()[0].overrides_cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use larder_core::MountName;
 use serde_json::json;
 
 use super::fixture::{Site, assert_refused};
-use crate::{InitialMounts, command_mounts, was_ever_added};
+use crate::{InitialMounts, saved_mounts, was_ever_added};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_and_removals_outlive_the_process() {
@@ -28,19 +28,43 @@ async fn changes_and_removals_outlive_the_process() {
     assert_eq!(a.served(), ["kept=two"], "the tombstone keeps b's copy from reviving the mount");
 }
 
+fn unpack(packed: &[u8], name: &str) -> Vec<u8> {
+    let mut archive = Vec::new();
+    GzDecoder::new(packed).read_to_end(&mut archive).unwrap();
+    // A tar entry is a block that starts with the name, and then the content, padded with NULs.
+    let name = format!("{name}\0");
+    let header = archive.chunks(512).position(|it| it.starts_with(name.as_bytes())).unwrap();
+    archive[(header + 1) * 512..].split(|byte| *byte == 0).next().unwrap().to_vec()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn packed_mounts_of_another_nodes_configuration_are_the_clusters() {
+    let packed = include_bytes!("../../../../tests/system/formats/mounts-2.tar.gz");
+    for (directory, files) in
+        [("0.5", &["mounts", "cluster-mounts.json"][..]), ("0.6", &["mounts"])]
+    {
+        let site = Site::new();
+        for file in files {
+            let content = unpack(packed, &format!("{directory}/{file}"));
+            fs::write(site.directory("a").join(file), content).unwrap();
+        }
+        assert!(saved_mounts(&site.directory("a"), false).is_empty());
+        let node = site.start("a", &[]).await;
+        let [lake] = &node.registry.list()[..] else { panic!("one mount") };
+        assert_eq!((&*lake.uri, &lake.settings["freshness"]), ("s3://data", &json!("10m")));
+        node.remove("lake").await.unwrap();
+        assert!(site.start("a", &[]).await.served().is_empty());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_packed_file_of_format_1_is_read() {
     let site = Site::new();
-    let mut archive = Vec::new();
-    let packed = include_bytes!("../../../../tests/system/formats/mounts-1.tar.gz");
-    GzDecoder::new(&packed[..]).read_to_end(&mut archive).unwrap();
-    // A tar entry is a block that starts with the name, and then the content, padded with NULs.
-    let header = archive.chunks(512).position(|block| block.starts_with(b"mounts\0")).unwrap();
-    let content = archive[(header + 1) * 512..].split(|byte| *byte == 0).next().unwrap();
     let state = site.directory("a");
-    fs::write(state.join("mounts"), content).unwrap();
+    let packed = include_bytes!("../../../../tests/system/formats/mounts-1.tar.gz");
+    fs::write(state.join("mounts"), unpack(packed, "mounts")).unwrap();
 
-    assert_eq!(command_mounts(&state).into_keys().collect::<Vec<_>>(), ["kept"]);
+    assert_eq!(saved_mounts(&state, true).into_keys().collect::<Vec<_>>(), ["kept"]);
     let was_added = |name| was_ever_added(&state, &MountName::new(name).unwrap());
     assert_eq!(["kept", "gone", "other"].map(was_added), [true, true, false]);
     let [kept] = &site.start("a", &[]).await.registry.list()[..] else { panic!("one mount") };

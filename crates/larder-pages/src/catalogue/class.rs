@@ -346,6 +346,21 @@ impl ClassTable {
         all.filter_map(|(directory, lane)| Some((directory, (*lane)?)))
     }
 
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = ClassNumber> + use<> {
+        (0..self.entries.len()).map(|at| ClassNumber(at as u8))
+    }
+
+    /// Returns how many more bytes the quota of a class allows, if it has one.
+    pub(crate) fn unused_quota(&self, number: ClassNumber) -> Option<u64> {
+        Some(self.rule(number).quota_bytes?.saturating_sub(self.quota_usage(number).bytes))
+    }
+
+    /// Returns by how many bytes the pin account of a class exceeds what it pins.
+    pub(crate) fn unpinned_bytes(&self, number: ClassNumber) -> u64 {
+        let entry = self.entry(number);
+        self.pins.usage(entry.pin_account).bytes.saturating_sub(entry.rule.pin_bytes)
+    }
+
     /// Returns whether `bytes` can be evicted from the class without going below its pinned bytes.
     pub(crate) fn can_evict(&self, number: ClassNumber, bytes: u64) -> bool {
         let entry = self.entry(number);
@@ -359,6 +374,12 @@ impl ClassTable {
         let others = self.entries.iter().filter(|it| it.pin_account == entry.pin_account);
         self.pins.usage(entry.pin_account).bytes >= entry.rule.pin_bytes.saturating_add(bytes)
             && others.filter(|it| it.usage.bytes > 0).all(|it| excess(it) <= excess(entry))
+    }
+
+    /// Returns the lanes in `directory` of the classes from which nothing can be evicted.
+    pub(crate) fn protected_lanes(&self, directory: LaneIndex) -> impl Iterator<Item = LaneIndex> {
+        let numbers = (0..self.entries.len()).map(|at| ClassNumber(at as u8));
+        numbers.filter(|it| !self.can_evict(*it, 1)).filter_map(move |it| self.lane(it, directory))
     }
 
     /// Returns whether a content of this class that was cached at `admitted` has outlived its TTL.
@@ -423,8 +444,7 @@ impl ClassTable {
 
     /// Returns the classes that exceed a quota, for example after it was lowered.
     pub(crate) fn over_quota(&self) -> Vec<(ClassNumber, ExceededQuota)> {
-        let numbers = (0..self.entries.len()).map(|at| ClassNumber(at as u8));
-        let over = numbers.filter_map(|number| {
+        let over = self.numbers().filter_map(|number| {
             let rule = self.rule(number);
             let used = self.quota_usage(number);
             if rule.quota_files.is_some_and(|quota| used.files > quota) {

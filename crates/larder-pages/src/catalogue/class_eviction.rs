@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use larder_core::{ContentId, SegmentIndex};
+use larder_core::{ContentId, Priority, SegmentIndex};
 
 use crate::{
     ClassRule, ContentClass, IndexKey,
@@ -15,7 +15,7 @@ use crate::{
         segment::{EvictionCandidate, NewSegment, ResidentContent},
     },
     content::{IncomingData, Ownership},
-    evict::{LaneIndex, NodeId, SegmentHandle},
+    evict::{Confidence, LaneIndex, LoadKind, NodeId, SegmentHandle},
     page_set::{BLOCK, PageSet},
     record::SegmentRecord,
     slab::SlotId,
@@ -148,12 +148,19 @@ impl Catalogue {
             let replicas_at_minimum = self.replicas_have_min_share(directory);
             lanes.retain(|(class, _)| (*class == ClassNumber::REPLICA) == replicas_at_minimum);
         }
+        if let Some(own) = incoming.guess {
+            lanes.retain(|(class, lane)| self.expendable(*class, *lane, own, Confidence::High) > 0);
+        }
         let mut pinned_victim = None;
         for (class, lane) in lanes {
             if !self.classes.can_evict(class, 1) && !self.ignores_pin_rules(directory) {
                 continue;
             }
             let Some(slot) = self.victim(lane, &growing) else { continue };
+            let is_spared = class != ClassNumber::REPLICA && self.policy.is_hot(slot, lane);
+            if is_spared && incoming.guess.is_some() {
+                continue;
+            }
             if self.classes.can_evict(class, self.max_evicted_bytes(slot)) {
                 return Some(self.as_candidate(slot));
             }
@@ -161,6 +168,50 @@ impl Catalogue {
         }
         let slot = pinned_victim.filter(|_| self.ignores_pin_rules(directory))?;
         Some(self.as_candidate(slot))
+    }
+
+    /// Returns the number of `class`, if `content` is being prefetched on a guess.
+    pub(crate) fn class_if_guessed(
+        &self,
+        content: ContentId,
+        class: ContentClass,
+    ) -> Option<ClassNumber> {
+        (self.load_of(content) == Some(LoadKind::Predicted)).then(|| self.classes.number(class))
+    }
+
+    /// Returns how many bytes of `class` fit into the free space and what a guess may displace.
+    pub(crate) fn room_for_guess(&mut self, class: ContentClass, confidence: Confidence) -> u64 {
+        self.update_time();
+        let own = self.classes.number(class);
+        let mut room = 0;
+        for (directory, state) in (0..).map(LaneIndex).zip(&self.directories) {
+            if state.fault.is_none() && state.drain_state == DrainState::Serving {
+                room += state.quota.limit().saturating_sub(state.quota.used());
+                for class in self.classes.numbers() {
+                    let lane = self.classes.lane(class, directory);
+                    room += lane.map_or(0, |lane| self.expendable(class, lane, own, confidence));
+                }
+            }
+        }
+        let Some(unused) = self.classes.unused_quota(own) else { return room };
+        let lanes = self.classes.lanes(own);
+        room.min(unused + lanes.map(|(_, it)| self.policy.expendable(it, confidence)).sum::<u64>())
+    }
+
+    /// Returns how many bytes in the `lane` of `class` may give way to a guess of the class `own`.
+    fn expendable(
+        &self,
+        class: ClassNumber,
+        lane: LaneIndex,
+        own: ClassNumber,
+        confidence: Confidence,
+    ) -> u64 {
+        let rule = self.classes.rule(class);
+        match class {
+            ClassNumber::REPLICA => self.policy.weight(lane),
+            _ if class != own && rule.priority == Priority::High => 0,
+            _ => self.policy.expendable(lane, confidence).min(self.classes.unpinned_bytes(class)),
+        }
     }
 
     /// Returns whether pin rules are overridden, because the directory is draining or over its

@@ -14,6 +14,16 @@ pub enum LoadKind {
     Predicted,
 }
 
+/// How likely a guess is to be read, which decides what it may displace. No guess displaces loaded
+/// or prefetched data, or data that was reread within a day.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Confidence {
+    /// It spares all data that was used in the last hour or two.
+    Low,
+    /// It also displaces such data if that was read only once.
+    High,
+}
+
 /// The list that a node is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum QueueKind {
@@ -69,7 +79,14 @@ pub(super) struct Lists {
     pub(super) protected: QueueList,
     pub(super) prefetched: QueueList,
     pub(super) loaded: QueueList,
+    /// The weight of the protected list, and that of the window and probation together.
+    pub(super) reread: WeightByHour,
+    pub(super) read_once: WeightByHour,
 }
+
+/// The weight of some entries, by the hour of their last use.
+#[derive(Debug)]
+pub(super) struct WeightByHour(Box<[u64; 256]>);
 
 impl Rereads {
     pub(super) fn incremented(self) -> Self {
@@ -80,6 +97,19 @@ impl Rereads {
 impl Hour {
     pub(super) fn since(self, earlier: Self) -> u8 {
         self.0.wrapping_sub(earlier.0)
+    }
+}
+
+impl Default for WeightByHour {
+    fn default() -> Self {
+        Self(Box::new([0; 256]))
+    }
+}
+
+impl WeightByHour {
+    /// Returns the weight that was used less than `hours` before `now`.
+    pub(super) fn within(&self, hours: u8, now: Hour) -> u64 {
+        (0..hours).map(|age| self.0[usize::from(now.0.wrapping_sub(age))]).sum()
     }
 }
 
@@ -132,8 +162,8 @@ impl Lists {
         let node = &mut nodes[at];
         node.newer = NONE;
         node.older = before;
-        list.weight += u64::from(node.weight);
         list.count += 1;
+        self.add_weight(*node, node.weight.into());
     }
 
     pub(super) fn unlink(&mut self, nodes: &mut QueueNodes, at: u32) {
@@ -149,16 +179,26 @@ impl Lists {
         } else {
             nodes[node.older].newer = node.newer;
         }
-        list.weight -= u64::from(node.weight);
         list.count -= 1;
+        self.add_weight(node, -i64::from(node.weight));
     }
 
     /// Changes the weight of a node, and returns the previous one.
     pub(super) fn reweigh(&mut self, node: &mut QueueNode, weight: u16) -> u16 {
         let old = std::mem::replace(&mut node.weight, weight);
-        let list = self.list(node.queue);
-        list.weight = list.weight + u64::from(weight) - u64::from(old);
+        self.add_weight(*node, i64::from(weight) - i64::from(old));
         old
+    }
+
+    fn add_weight(&mut self, node: QueueNode, weight: i64) {
+        let add = |sum: &mut u64| *sum = sum.wrapping_add_signed(weight);
+        add(&mut self.list(node.queue).weight);
+        let by_hour = match node.queue {
+            QueueKind::Prefetched | QueueKind::Loaded => return,
+            QueueKind::Protected => &mut self.reread,
+            QueueKind::Window(_) | QueueKind::Probation | QueueKind::Outside => &mut self.read_once,
+        };
+        add(&mut by_hour.0[usize::from(node.used_hour.0)]);
     }
 
     fn all(&self) -> [&QueueList; 5] {

@@ -33,7 +33,7 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 
-pub use lists::LoadKind;
+pub use lists::{Confidence, LoadKind};
 use name_hasher::NameHasher;
 pub(crate) use nodes::{GROUP, NodeId};
 pub(crate) use policy::{Admission, EvictionPolicy, LaneIndex};

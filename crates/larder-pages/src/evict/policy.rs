@@ -5,7 +5,7 @@
 use std::{ops::Range, time::Duration};
 
 use super::{
-    lists::{Hour, LoadKind},
+    lists::{Confidence, Hour, LoadKind},
     nodes::{NodeId, QueueNodes},
     queues::LaneQueues,
     rule::RULES,
@@ -117,6 +117,16 @@ impl EvictionPolicy {
     /// Returns the total weight of a lane in bytes.
     pub(crate) fn weight(&self, lane: LaneIndex) -> u64 {
         self.lanes[lane.0 as usize].queues.weight() * WEIGHT_UNIT
+    }
+
+    /// Returns how many bytes of a lane a guess may displace.
+    pub(crate) fn expendable(&self, lane: LaneIndex, confidence: Confidence) -> u64 {
+        self.lanes[lane.0 as usize].queues.expendable(confidence) * WEIGHT_UNIT
+    }
+
+    /// Returns whether a section was reread, and used within a day.
+    pub(crate) fn is_hot(&self, slot: NodeId, lane: LaneIndex) -> bool {
+        self.lanes[lane.0 as usize].queues.is_hot(self.nodes[slot.0])
     }
 
     /// Rescales a simulated lane to `capacity` bytes after the sampling rate was halved. `keep`

@@ -7,7 +7,7 @@ use std::{collections::HashMap, ops::Range, time::Duration};
 use larder_core::Random;
 
 use super::{Admission, CacheSimulation, EvictionPolicy, LaneIndex, NodeId};
-use crate::LoadKind;
+use crate::{Confidence, LoadKind};
 
 const LANE: LaneIndex = LaneIndex(0);
 const WEIGHT: u64 = 1 << 20;
@@ -179,6 +179,18 @@ fn prefetched_entries_wait_for_their_read_unless_it_never_comes() {
         (0..2).for_each(|_| _ = pass(&mut cache, 200_000..200_250));
         let kept = (100_000..100_400).filter(|name| cache.slots.contains_key(name)).count();
         assert_eq!(kept == 400, is_kept, "{kept} are left after {hours} hours");
+    }
+}
+
+#[test]
+fn a_guess_may_displace_more_as_data_goes_unused() {
+    let mut cache = Cache::new(1_000);
+    pass(&mut cache, 0..1_000);
+    (0..2).for_each(|_| _ = pass(&mut cache, 100..400));
+    for (hours, expected) in [(0, [0, 700]), (2, [700, 700]), (26, [1_000, 1_000])] {
+        cache.policy.set_time(Duration::from_hours(hours));
+        let room = [Confidence::Low, Confidence::High].map(|it| cache.policy.expendable(LANE, it));
+        assert_eq!(room.map(|it| it / WEIGHT), expected, "after {hours} hours");
     }
 }
 

@@ -11,6 +11,7 @@ mod directory_queue;
 mod placement;
 mod queue;
 mod small;
+mod times;
 mod write;
 
 pub(crate) use directory_queue::FillBatch;
@@ -18,4 +19,5 @@ pub(crate) use placement::{is_half_full, put, reject};
 pub(crate) use queue::{
     CloseMode, FillJob, FillQueue, OnIdle, PushOutcome, PutCallback, QueueLimits, QueuedPage,
 };
+pub(crate) use times::FillTimes;
 pub(crate) use write::{add_directory, run, spawn};

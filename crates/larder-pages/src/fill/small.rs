@@ -18,7 +18,7 @@ use super::{
 use crate::{
     NewPage, PutOutcome, PutRejection,
     catalogue::segment::EvictionCandidate,
-    content::{IncomingData, Ownership},
+    content::IncomingData,
     disks::backing,
     evict::LaneIndex,
     slab::{
@@ -142,7 +142,7 @@ fn place<'a>(
                 let bytes = class.slot_bytes();
                 let is_file = page.index == PageIndex(0);
                 let quota = placement::reserve_class(shared, page.class, bytes, is_file)?;
-                let number = reserve(shared, directory, class, page.ownership)?;
+                let number = reserve(shared, directory, class, page)?;
                 let slot = SlotReservation { shared, number, listed: false, quota };
                 return Ok(SlotPlacement::Reserved(slot));
             }
@@ -205,11 +205,13 @@ fn reserve(
     shared: &SharedState,
     directory: LaneIndex,
     class: SizeClass,
-    ownership: Ownership,
+    page: &NewPage,
 ) -> Result<SlotId, PutRejection> {
     for _ in 0..EVICTIONS_MAX {
+        let mut catalogue = shared.catalogue();
+        let guess = catalogue.class_if_guessed(page.content, page.class);
+        let incoming = IncomingData { ownership: page.ownership, growing: None, guess };
         let taken = {
-            let mut catalogue = shared.catalogue();
             if !catalogue.directory_mut(directory).accepts_pages() {
                 return Err(PutRejection::DiskFault);
             }
@@ -218,13 +220,14 @@ fn reserve(
                 Some(fullest) if fullest == directory => SlotAllocation::NoSpace(0),
                 Some(fullest) => {
                     drop(catalogue);
-                    if !shared.evict_one(fullest, IncomingData { ownership, growing: None }) {
+                    if !shared.evict_one(fullest, incoming) {
                         return Err(PutRejection::NoSpace);
                     }
                     continue;
                 }
             }
         };
+        drop(catalogue);
         let taken = match taken {
             SlotAllocation::NoSlab => create_slab(shared, directory, class)?,
             taken => taken,
@@ -232,7 +235,7 @@ fn reserve(
         match taken {
             SlotAllocation::Slot(number) => return Ok(number),
             SlotAllocation::NoSpace(cost) => {
-                if let Some(number) = make_space(shared, directory, class, ownership, cost)? {
+                if let Some(number) = make_space(shared, directory, class, incoming, cost)? {
                     return Ok(number);
                 }
             }
@@ -248,16 +251,14 @@ fn make_space(
     shared: &SharedState,
     directory: LaneIndex,
     class: SizeClass,
-    ownership: Ownership,
+    incoming: IncomingData,
     cost: u64,
 ) -> Result<Option<SlotId>, PutRejection> {
     let mut catalogue = shared.catalogue();
     if !catalogue.directory_mut(directory).quota.can_make_space(cost) {
         return Err(PutRejection::NoSpace);
     }
-    let candidate = catalogue
-        .candidate(directory, IncomingData { ownership, growing: None })
-        .ok_or(PutRejection::NoSpace)?;
+    let candidate = catalogue.candidate(directory, incoming).ok_or(PutRejection::NoSpace)?;
     if let EvictionCandidate::Small(number) = candidate
         && catalogue.slab_file(number.slab()).header.class == class
     {

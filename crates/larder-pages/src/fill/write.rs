@@ -322,8 +322,10 @@ impl BatchWrite<'_> {
             {
                 return Err(PutRejection::NoSpace);
             }
+            let guess = catalogue.class_if_guessed(self.key.content, self.class);
             drop(catalogue);
-            let incoming = IncomingData { ownership: self.ownership, growing: Some(self.key) };
+            let incoming =
+                IncomingData { ownership: self.ownership, growing: Some(self.key), guess };
             is_last_attempt = !self.shared.evict_one(memory_target.unwrap_or(directory), incoming);
         }
         Err(PutRejection::NoSpace)
@@ -337,7 +339,7 @@ impl BatchWrite<'_> {
         mut filled: FillResult,
     ) -> Result<(), PutRejection> {
         let directory = pinned.directory;
-        let failed = match self.write(pages, pinned) {
+        let failed = match self.write(pages, pinned, &filled) {
             Ok(()) => {
                 filled.added = self.set;
                 let mut catalogue = self.shared.catalogue();
@@ -358,9 +360,20 @@ impl BatchWrite<'_> {
         Err(reason)
     }
 
-    fn write(&self, pages: &Pages, pinned: PinnedSegment) -> Result<(), WriteError> {
-        let root = self.shared.root(pinned.directory);
-        let file = backing::create(root, self.key.content, self.length)?;
+    fn write(
+        &self,
+        pages: &Pages,
+        pinned: PinnedSegment,
+        filled: &FillResult,
+    ) -> Result<(), WriteError> {
+        let content = self.key.content;
+        let file = backing::create(self.shared.root(pinned.directory), content, self.length)?;
+        let is_first = filled.fresh
+            && self.shared.catalogue().find(content).is_some_and(|it| it.segments == 1);
+        let begun = match is_first {
+            true => Some(self.shared.clock.elapsed()),
+            false => self.shared.fill_times.begun(content, &file),
+        };
         let first = self.key.segment.first_page();
         // Write one section at a time. The kernel caches longer writes in folios of up to 2 MiB.
         // Evicting a section would then punch a hole in part of a folio, which costs more than
@@ -371,6 +384,7 @@ impl BatchWrite<'_> {
             let offset = larder_core::PageIndex(first.0 + run.start).start();
             backing::write(&file, offset, &parts)?;
         }
+        self.shared.fill_times.record(content, &file, begun);
         let mut record = self.record(pinned)?;
         for (page, queued) in pages {
             record.insert(*page, queued.page.checksum);

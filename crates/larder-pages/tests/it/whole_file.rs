@@ -5,10 +5,11 @@ use std::{
     fs::OpenOptions,
     os::{fd::AsRawFd, unix::fs::FileExt},
     sync::Arc,
+    time::SystemTime,
 };
 
 use larder_core::{ByteRange, Extent, PAGE_SIZE, PageIndex, crc32c};
-use larder_pages::PageStore;
+use larder_pages::{PageStore, RangePart};
 use tempfile::tempdir;
 
 use crate::bench::{
@@ -120,18 +121,36 @@ fn corrupt_fourth_page(extent: &Extent) {
 }
 
 #[test]
-fn whole_files_pin_at_most_a_quarter_of_a_directory() {
+fn whole_files_leave_a_reserve_for_fills() {
     let directory = tempdir().unwrap();
     let store = open(directory.path(), 32 * MIB, Arc::new(MemoryIndex::new()));
-    let length = 3 * MIB;
-    for name in 1..=3 {
-        fill(&store, name, length);
-    }
-    let first = store.whole_file(sized(1, length)).unwrap();
-    let second = store.whole_file(sized(2, length)).unwrap();
-    assert!(store.whole_file(sized(3, length)).is_none(), "9 MiB is over a quarter of 32 MiB");
-    assert_eq!(read_all(&store, 3, length).good.len(), 96, "ordinary reads still work");
+    fill(&store, 1, 26 * MIB);
+    fill(&store, 2, 3 * MIB);
+    let first = store.whole_file(sized(1, 26 * MIB)).unwrap();
+    let again = store.whole_file(sized(1, 26 * MIB)).expect("a content counts once");
     drop(first);
-    eventually("the reservation is released", || store.whole_file(sized(3, length)).is_some());
-    drop(second);
+    assert!(store.whole_file(sized(2, 3 * MIB)).is_none(), "29 MiB is over 7/8 of 32 MiB");
+    assert_eq!(read_all(&store, 2, 3 * MIB).good.len(), 96, "ordinary reads still work");
+    drop(again);
+    eventually("the reservation is released", || store.whole_file(sized(2, 3 * MIB)).is_some());
+}
+
+#[test]
+fn fill_age_is_known_only_while_nothing_else_has_written() {
+    let directory = tempdir().unwrap();
+    let store = open(directory.path(), 128 * MIB, Arc::new(MemoryIndex::new()));
+    let length = 17 * MIB;
+    fill(&store, 1, length);
+    let extent = store.whole_file(sized(1, length)).unwrap();
+    assert!(store.fill_age(content(1), &extent.file).is_some());
+    extent.file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    assert_eq!(store.fill_age(content(1), &extent.file), None);
+
+    let length = 3 * PAGE_SIZE;
+    put(&store, 2, 0, length);
+    let parts = store.get(sized(2, length), ByteRange::new(0, 1));
+    let [RangePart::Resident { extent, .. }] = &parts[..] else { panic!("not resident") };
+    extent.file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    fill(&store, 2, length);
+    assert_eq!(store.fill_age(content(2), &extent.file), None, "a later fill hides no write");
 }

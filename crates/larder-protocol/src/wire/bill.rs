@@ -38,6 +38,9 @@ pub struct RevalidationCost {
     pub is_at_default_prices: bool,
     /// The directory that accounts for most of it, as `/mount/key`.
     pub path: String,
+    /// Whether this node has seen a file below it change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_changed: bool,
 }
 
 impl CauseReport {
@@ -63,6 +66,7 @@ impl RevalidationCost {
             cost_per_day: prices.unwrap_or(Prices::AMAZON_S3).cost_of(totals) * periods,
             is_at_default_prices: prices.is_none(),
             path,
+            has_changed: false,
         }
     }
 

@@ -55,19 +55,28 @@ pub struct RuleReport {
 }
 
 /// A pinned directory or table.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinReport {
     /// The directory, as `/mount/key`.
     pub path: String,
     /// Whether only the files of a table's snapshot are pinned.
     pub is_table: bool,
-    /// The size of its files when they were pinned.
+    /// Whether a rule has made it, and not a load.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rule: bool,
+    /// The size of its files when they were pinned, or the limit of its rule.
     pub bytes: u64,
     /// When the pin ends, unless it lasts until it is released.
     pub until: Option<UnixMillis>,
     /// The zones that the pin applies to. If empty, all of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<String>,
+    /// Whether each node keeps all files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_everywhere: bool,
+    /// The access key against whose share it counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<String>,
 }
 
 /// How much of a directory the cluster has cached.

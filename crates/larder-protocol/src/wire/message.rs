@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    ByteRange, ContentId, FileStatus, MountName, PageIndex, Path, Predictor, RangeSpec,
+    ByteRange, ContentId, FileStatus, MountName, PageIndex, Path, Predictor, RangeSpec, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,7 @@ pub use super::listing::{ListEntry, ListPage, ListReply, ListRequest, ListStart}
 pub use super::peer::NodeReport;
 pub use super::piece_read::ReadOrigin;
 pub use super::stat::{CacheOutcome, LeafRequest, LiveOutcome, OnExpired, StatReply, StatRequest};
+pub use super::whole_file::{WholeFile, WholeFileRequest};
 
 /// A request to read from one file.
 #[derive(Debug, Clone)]
@@ -80,15 +81,6 @@ pub struct RepeatedReads {
     pub observer: Option<Arc<dyn ReadObserver>>,
 }
 
-/// A request for a local file that contains one entire file version.
-#[derive(Debug, Clone)]
-pub struct WholeFileRequest {
-    /// The file's path.
-    pub path: Path,
-    /// The metadata of the requested version, taken from an open file handle.
-    pub status: FileStatus,
-}
-
 /// The head of a read reply; the body follows.
 #[derive(Debug, Clone)]
 pub struct ReadHead {
@@ -105,6 +97,11 @@ pub struct ReadHead {
 }
 
 impl ReadHead {
+    /// Returns whether the data comes from the store, or nobody has read it since it did.
+    pub fn is_first_read(&self) -> bool {
+        self.live.is_some()
+    }
+
     /// Returns the outcome, as far as the body has been read.
     pub fn outcome_so_far(&self) -> CacheOutcome {
         self.live.as_ref().map_or(self.outcome, |it| *it.lock())
@@ -153,6 +150,8 @@ pub struct LoadRequest {
     /// Set if this is a prefetch rather than an explicit load. The first read of prefetched data
     /// still counts as a miss.
     pub predictor: Option<Predictor>,
+    /// Whether its reader will need attributes. One request then fetches them with the data.
+    pub attributes: bool,
     /// Whether the store must confirm the version even if the cached metadata is fresh. The same
     /// request returns the data.
     pub revalidates: bool,
@@ -171,6 +170,7 @@ impl LoadRequest {
             at_owners: false,
             is_handover: false,
             predictor: None,
+            attributes: false,
             revalidates: false,
             zone: None,
             is_everywhere: false,
@@ -444,6 +444,9 @@ pub struct MountReport {
     pub revalidation: Option<RevalidationCost>,
     /// The last error of the store, if its last request failed.
     pub last_error: Option<String>,
+    /// Since when all of its requests have failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_since: Option<UnixMillis>,
     /// Names in the store that can't be listed, grouped by reason.
     #[serde(default)]
     #[serde(rename = "left_out")]
@@ -530,6 +533,7 @@ mod tests {
             causes: Vec::new(),
             revalidation: None,
             last_error: None,
+            failing_since: None,
             omitted: Vec::new(),
         };
         let ratios = |report: &MountReport| {

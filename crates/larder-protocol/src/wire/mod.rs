@@ -30,5 +30,6 @@ pub mod service;
 mod stat;
 pub mod table;
 pub mod waiting;
+mod whole_file;
 pub mod write;
 pub mod zone;

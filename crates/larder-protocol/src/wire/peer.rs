@@ -78,6 +78,9 @@ pub struct PeerRequest {
     /// The label of the [`larder_core::Cause`] for any store request that this one leads to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// The name of the [`larder_core::Payer`] of such a request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payer: Option<String>,
 }
 
 /// The operation of a [`PeerRequest`].

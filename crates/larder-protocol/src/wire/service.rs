@@ -9,8 +9,7 @@ use std::{fmt::Debug, fs::File, path::PathBuf, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
-    UnixMillis,
+    Attributes, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result, UnixMillis,
     attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
@@ -21,7 +20,7 @@ use super::{
     message::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
         ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
-        ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
+        ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFile, WholeFileRequest,
         WorkerReport,
     },
     move_lock::NameGuard,
@@ -103,9 +102,9 @@ pub trait ReadService: Send + Sync + Debug {
     /// Records reads that the client served from its cached extents. Does not block.
     fn record_reads(&self, reads: RepeatedReads);
     /// Returns a local file that is an exact copy of one version, as a single extent at offset 0.
-    /// Returns `None` if the worker has no such file to offer. Never queries the store. As with any
-    /// extent, the caller must verify the checksums.
-    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>>;
+    /// Returns `None` if the worker has no such file to offer. Never queries the store. The caller
+    /// must verify the checksums, unless the fill is recent enough.
+    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<WholeFile>>;
     /// Records that a file from [`Self::whole_file`] was opened for direct reads. The worker
     /// can't see those reads, so it counts one read of the entire file.
     async fn record_whole_file_read(&self, request: WholeFileRequest) -> Result<()>;
@@ -198,6 +197,12 @@ pub trait LoadService: Send + Sync + Debug {
     fn cached_bytes(&self, content: FileContent) -> u64;
     /// Returns the capacity of the cache in bytes.
     fn cache_capacity(&self) -> u64;
+    /// Returns how many bytes one reader may fetch ahead, so that the cache keeps them until they
+    /// are read. Does not block.
+    fn room_for_unread(&self) -> u64;
+    /// Returns how many bytes may be loaded ahead of a scan that is reading this file, or `None` if
+    /// its tree must not be listed for that. Does not block.
+    fn room_for_scan(&self, path: &Path, status: &FileStatus) -> Option<u64>;
     /// Attributes upcoming reads and cache fills of this file to the named access key, so that they
     /// count against the key's quota, and as the key's evidence for prefetching.
     fn charge(&self, path: Path, key: &str);
@@ -321,6 +326,11 @@ pub trait AdminService: Send + Sync + Debug {
     /// Returns the most bytes that a load can leave in the cache, and what limits them.
     fn room(&self, _request: RoomRequest<'_>) -> Option<(u64, String)> {
         None
+    }
+
+    /// Returns the rules in effect, without their usage. Does not block.
+    fn rules(&self) -> Vec<RuleReport> {
+        Vec::new()
     }
 
     /// Checks a rule that a command is about to set.

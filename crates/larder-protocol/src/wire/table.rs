@@ -64,15 +64,26 @@ pub struct TableFile {
     pub length: u64,
 }
 
+/// One pin of a [`CachePolicy`].
+#[derive(Debug, Clone)]
+pub struct PinPolicy {
+    /// The pinned directory, or that of the table.
+    pub directory: Path,
+    /// The files of a table's snapshot. `None` stands for all files in the directory.
+    pub table_files: Option<Arc<[TableFile]>>,
+    /// The size of the files when they were pinned.
+    pub bytes: u64,
+    /// Whether each node keeps all files, and not only those that it owns.
+    pub is_everywhere: bool,
+    /// The access key against whose share the pin counts.
+    pub share: Option<String>,
+}
+
 /// The pins and rules that commands have set for the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct CachePolicy {
-    /// The directory and the files of each table.
-    pub tables: Vec<(Path, Arc<[TableFile]>)>,
-    /// The pinned directories.
-    pub directories: Vec<Path>,
-    /// The size of each pinned directory when it was pinned.
-    pub pinned_bytes: std::collections::BTreeMap<Path, u64>,
+    /// The pins of loads.
+    pub pins: Vec<PinPolicy>,
     /// The rules.
     pub rules: Vec<super::message::RuleReport>,
     /// The directories in which cached files may have been pinned or released.

@@ -80,8 +80,8 @@ pub trait OpenUpload: Send + Sync {
 pub enum Precondition {
     /// The file must not exist; otherwise the write fails with `AlreadyExists`.
     Absent,
-    /// Like `Absent`, but for a randomly generated name. Larder skips its own check, so the
-    /// precondition is enforced only if the store supports it.
+    /// Like `Absent`, for a name that is random or was just looked up. Larder skips its own check
+    /// if the store enforces the precondition.
     Unique,
     /// The file must have this version; otherwise the write fails with `Stale`.
     Matches(Version),

@@ -264,6 +264,12 @@ impl Identity {
         })
     }
 
+    /// Returns whether `listing` shows only the names that a policy spells out, as it does in the
+    /// directories above that of a team.
+    pub fn hides_others(&self, listing: &AccessRequest<'_>, context: &RequestContext) -> bool {
+        self.hides(listing, &format!("{}{}", listing.scope.key(), char::MAX), context)
+    }
+
     /// Returns the limits of the identity's key.
     pub fn limits(&self) -> Limits {
         self.key().map(|key| key.record.limits).unwrap_or_default()

@@ -26,7 +26,7 @@ use larder_protocol::wire::{
     message::{
         CacheOutcome, LeafRequest, ListEntry, ListPage, ListReply, ListRequest, ListStart,
         PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply,
-        StatRequest, WholeFileRequest,
+        StatRequest, WholeFile, WholeFileRequest,
     },
     service::{MetadataService, ReadService},
 };
@@ -196,7 +196,7 @@ impl ReadService for MockWorker {
 
     fn record_reads(&self, _reads: RepeatedReads) {}
 
-    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
+    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<WholeFile>> {
         Ok(None)
     }
 

@@ -30,8 +30,8 @@ impl ConfigLayers {
             Err(error) => {
                 let (_, other_errors) = DeTable::parse_recoverable(text);
                 for error in std::iter::once(error).chain(other_errors) {
-                    reader
-                        .report(error.span().map_or(0, |span| span.start), error.message().trim());
+                    let at = error.span().map_or(0, |span| span.start);
+                    reader.report(at, &syntax_problem(text, at, error.message().trim()));
                 }
                 // Keep only the first error on each line; the rest are consequences of it.
                 reader.problems.sort_by_key(|(line, _)| *line);
@@ -41,6 +41,18 @@ impl ConfigLayers {
         };
         reader.root(self, spans.get_ref(), &values);
         if reader.problems.is_empty() { Ok(()) } else { Err(reader.into_error()) }
+    }
+}
+
+/// Describes a syntax error at the offset `at`. Its cause may be a space that looks like any other.
+fn syntax_problem(text: &str, at: usize, message: &str) -> String {
+    let start = text.get(..at).and_then(|it| it.rfind('\n')).map_or(0, |end| end + 1);
+    let line = text[start..].lines().next().unwrap_or_default();
+    match line.chars().find(|it| it.is_whitespace() && !it.is_ascii()) {
+        Some(space) => {
+            format!("{message}; replace the special space U+{:04X} in this line", u32::from(space))
+        }
+        None => message.to_owned(),
     }
 }
 

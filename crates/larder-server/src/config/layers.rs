@@ -4,7 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, fs, io, path::Path};
 
 use larder_core::{Error, Result};
-use larder_settings::{Section, Shape};
+use larder_settings::{Field, Section, Shape};
 use larder_ufs::location::redact_credentials;
 use serde::de::DeserializeOwned;
 use toml::Value;
@@ -266,6 +266,18 @@ impl ConfigLayers {
             }
         }
         lines
+    }
+}
+
+impl Config {
+    /// Returns the settings of a mount.
+    pub fn mount_fields() -> &'static [Field] {
+        section_by_name("mount").fields
+    }
+
+    /// Returns the setting `name` of a mount.
+    pub fn mount_field(name: &str) -> Option<&'static Field> {
+        section_by_name("mount").field(name)
     }
 }
 

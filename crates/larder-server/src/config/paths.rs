@@ -1,17 +1,46 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Resolves the local paths in a configuration file.
+//! Resolves the local paths in a configuration file, a flag or a mount option.
 //!
-//! `~/` is the user's home, `$NAME` and `${NAME}` are environment variables, and a relative path is
-//! relative to the file's directory, not to the working directory.
+//! `~/` is the user's home, `$NAME` and `${NAME}` are environment variables, and a relative path in
+//! a file is relative to the file's directory, not to the working directory.
 
 use std::{
     env,
     path::{self, Path, PathBuf},
 };
 
+use larder_core::{Error, Result};
 use toml::Value;
 
 use crate::output;
+
+/// Resolves the path in a flag or a mount option, in which no shell may have expanded anything. An
+/// absolute path stays as it is, so resolving it again changes nothing.
+///
+/// Fails if it has a variable without a value.
+pub fn absolute_path(text: &str) -> Result<String> {
+    if text.starts_with('/') {
+        return Ok(text.to_owned());
+    }
+    let invalid = |why: String| Error::invalid(format!("path '{text}': {why}"));
+    let expanded = expand(text, variable).map_err(|it| invalid(format!("${it} is not set")))?;
+    let path = match expanded.strip_prefix("~/") {
+        Some(rest) => env::home_dir().ok_or_else(|| invalid("there is no home".into()))?.join(rest),
+        None => path::absolute(expanded).map_err(|error| invalid(error.to_string()))?,
+    };
+    path_to_str(&path).map(str::to_owned)
+}
+
+/// Fails if `path` can't be a value of the configuration.
+pub(crate) fn path_to_str(path: &Path) -> Result<&str> {
+    path.to_str().ok_or_else(|| {
+        Error::invalid(format!("path {} is not valid UTF-8; choose another", path.display()))
+    })
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|it| !it.is_empty())
+}
 
 /// Resolves the paths in a value of the configuration file `file`.
 pub(crate) fn resolve_paths(file: &Path, value: &Value) -> Value {
@@ -28,7 +57,7 @@ pub(crate) fn resolve_paths(file: &Path, value: &Value) -> Value {
 
 fn resolve(file: &Path, text: &str) -> PathBuf {
     let literal = anchor(file, text);
-    let reason = match expand(text, |name| env::var(name).ok().filter(|it| !it.is_empty())) {
+    let reason = match expand(text, variable) {
         Ok(expanded) if expanded == text => return literal,
         // Releases up to 0.4.0 expand nothing, so this directory may hold pending uploads.
         Ok(_) if literal.exists() => format!("{} exists", literal.display()),

@@ -5,5 +5,6 @@
 pub mod disks;
 pub mod fuse;
 pub mod fuse_features;
+pub mod fuse_host;
 pub mod host;
 pub mod stores;

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Logging to stderr, including panics. The server keeps running if logs cannot be written.
 
+mod recent;
 mod writer;
 
 use std::io::{self, IsTerminal, Write};
@@ -13,6 +14,8 @@ use crate::{
     config::LogFormat,
     exit::{CliError, CliResult},
 };
+pub(crate) use recent::RecentLines;
+use recent::RecordingWriter;
 use writer::LogWriter;
 
 /// Handle for all stderr output of the server. Dropping it waits briefly for queued lines to be
@@ -21,6 +24,7 @@ use writer::LogWriter;
 pub struct LogGuard {
     writer: LogWriter,
     level: LogLevelHandle,
+    recent: RecentLines,
 }
 
 /// Changes the log level of the running process.
@@ -39,6 +43,10 @@ impl LogGuard {
         self.level.clone()
     }
 
+    pub(crate) fn recent(&self) -> RecentLines {
+        self.recent.clone()
+    }
+
     /// Prints a plain message, in order with the log lines.
     pub(crate) fn print(&self, text: &str) {
         let _ = self.writer.clone().write_all(format!("{text}\n").as_bytes());
@@ -54,11 +62,13 @@ impl Drop for LogGuard {
 /// Installs the stderr logger and a panic hook that logs panics. Call this once.
 pub fn start(level: &str, format: LogFormat) -> CliResult<LogGuard> {
     let (filter, level) = reload::Layer::new(filter(level));
-    let lines = LogWriter::spawn(io::stderr()).map_err(|error| {
+    let recent = RecentLines::default();
+    let sink = RecordingWriter { sink: io::stderr(), recent: recent.clone() };
+    let lines = LogWriter::spawn(sink).map_err(|error| {
         CliError::failed(format!("failed to start the logging thread: {error}"))
     })?;
     let written = lines.clone();
-    let log = LogGuard { writer: lines.clone(), level: LogLevelHandle(level) };
+    let log = LogGuard { writer: lines.clone(), level: LogLevelHandle(level), recent };
     // The subscriber reports its own errors with `eprintln!`, which panics if stderr is closed.
     let subscriber = tracing_subscriber::registry().with(filter);
     let output = tracing_subscriber::fmt::layer()
@@ -91,7 +101,7 @@ fn filter(level: &str) -> EnvFilter {
 ///
 /// s3s is silenced because it logs an error for every rejected request, which would let any client
 /// fill the disk. Rejections are counted in metrics instead. fuser warns of each operation
-/// that is left to the kernel.
+/// that is left to the kernel, and of its reply to each request that Larder has answered itself.
 ///
 /// reqsign and the AWS SDK are silenced at every level, because they log tokens: reqsign with its
 /// credential providers, and the SDK with its requests. Larder logs their errors itself.
@@ -103,7 +113,7 @@ fn directives(level: &str) -> String {
     }
     let libraries = if matches!(level, "off" | "error") { level } else { "warn" };
     let errors = if level == "off" { level } else { "error" };
-    format!("{libraries},larder={level},s3s=off,fuser={errors},{SILENCED}")
+    format!("{libraries},larder={level},s3s=off,fuser={errors},fuser::reply=off,{SILENCED}")
 }
 
 #[cfg(test)]

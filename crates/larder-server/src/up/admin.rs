@@ -7,15 +7,16 @@ use std::sync::Arc;
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use larder_client::{Caller, lock_report::ClusterLocks};
 use larder_control::{
-    BenchBody, BenchLine, Check, Diagnosis, FuseFeature, ReloadReport, RunningConfig,
-    RunningSetting, Verdict,
+    BenchBody, BenchLine, BundleLine, Check, Diagnosis, FuseFeature, ReloadReport, RunningConfig,
+    RunningSetting, SupportFiles, Verdict,
 };
 use larder_core::{Error, Result, StoreKind};
 use larder_fuse::MountWatch;
-use larder_http::NodeAdmin;
+use larder_http::{HttpContext, NodeAdmin};
 use larder_mounts::{ProbeResult, probe};
 
 use super::{
+    bundle,
     caches::ResolvedCache,
     components::ServerComponents,
     front_ends::FrontEnds,
@@ -27,7 +28,7 @@ use crate::{
     bench::BenchService,
     diagnosis::{fuse, stores},
     effective::EffectiveConfig,
-    logging::LogGuard,
+    logging::{LogGuard, RecentLines},
     state::StateDirectory,
 };
 
@@ -39,6 +40,8 @@ struct Admin {
     bench: BenchService,
     mount: Option<MountWatch>,
     components: ServerComponents,
+    context: HttpContext,
+    log: RecentLines,
 }
 
 /// Serves the administrative routes of the control socket, and returns the reloader behind them.
@@ -57,6 +60,7 @@ pub(super) fn start(
         server: front_ends.server.clone(),
     };
     let reloader = Reloader::new(effective.clone(), caches.to_vec(), targets);
+    super::store_recovery::watch(&components);
     let slot = components.admin.clone();
     let mount = front_ends.mount_watch();
     let inspector = Inspector::spawn(Arc::clone(&reloader), components.clone(), mount.clone());
@@ -68,6 +72,8 @@ pub(super) fn start(
         bench,
         mount,
         components,
+        context: front_ends.context.clone(),
+        log: log.recent(),
     }));
     reloader
 }
@@ -79,6 +85,17 @@ impl NodeAdmin for Admin {
 
     fn locks(self: Arc<Self>) -> BoxFuture<'static, ClusterLocks> {
         Box::pin(async move { self.components.locks.list().await })
+    }
+
+    fn bundle(self: Arc<Self>) -> BoxFuture<'static, Result<BoxStream<'static, BundleLine>>> {
+        Box::pin(async move { bundle::gather(&self.components, Arc::clone(&self) as _).await })
+    }
+
+    fn support_files(self: Arc<Self>) -> BoxFuture<'static, Result<SupportFiles>> {
+        Box::pin(async move {
+            let config = Arc::clone(&self).config().await;
+            bundle::own_files(&self.context, config, &self.log).await
+        })
     }
 
     fn last_reload(&self) -> Option<ReloadReport> {
@@ -153,6 +170,16 @@ impl Admin {
             |(name, why)| format!("mount {name}: its definition is not in effect: {why}");
         let warnings = self.components.locks.warnings();
         let locks = warnings.into_iter().map(|it| Check::new(Verdict::Warn, "locks", it));
-        problems.map(|it| Check::new(Verdict::Fail, "mount", describe(it))).chain(locks).collect()
+        let overriding =
+            self.components.mounts.list().into_iter().filter(|it| it.overrides_cluster);
+        let overriding = overriding.map(|it| {
+            let finding = format!(
+                "mount {}: this node's configuration overrides the cluster's definition",
+                it.name
+            );
+            Check::new(Verdict::Warn, "mount", finding)
+        });
+        let failed = problems.map(|it| Check::new(Verdict::Fail, "mount", describe(it)));
+        failed.chain(overriding).chain(locks).collect()
     }
 }

@@ -11,7 +11,7 @@ use larder_core::{ByteSize, Result};
 use crate::{
     config,
     machine::{DiskInfo, default_cache_size},
-    state::StateDirectory,
+    state::{CACHE, StateDirectory},
 };
 
 /// A cache directory with its resolved size.
@@ -53,7 +53,7 @@ pub(super) fn resolve(
     let mut wanted: Vec<(PathBuf, Option<ByteSize>)> =
         configured.iter().map(|cache| (cache.path.clone(), cache.size())).collect();
     if wanted.is_empty() {
-        wanted.push((state.path("cache"), None));
+        wanted.push((state.path(CACHE), None));
     }
     let mut saved = state.load_cache_sizes();
     let before = saved.len();

@@ -157,8 +157,8 @@ pub(super) async fn check_seeds(settings: &config::Cluster, state: &Path) -> Res
         clock: Clock::system(),
     };
     let nodes = Cluster::new(settings, NodeInfo::default())?;
-    if nodes.has_seeds() {
-        nodes.wait_for_peer_mounts(SEED_WAIT_MAX).await?;
+    if !nodes.seeds().is_empty() {
+        larder_mounts::wait_for_informed_node(&*nodes, &Clock::system(), SEED_WAIT_MAX).await?;
     }
     Ok(())
 }
@@ -209,6 +209,7 @@ impl PendingJoin {
         let ServerComponents {
             worker, filesystem, jobs, key_store, observer, uploads, mounts, ..
         } = components;
+        components.cluster.get_or_init(|| Arc::clone(&nodes));
         mounts.set_peers(Arc::clone(&nodes) as _);
         let client = Arc::new(PeerRouteClient(Arc::clone(&nodes)));
         uploads.share(Arc::clone(&client) as _);
@@ -230,6 +231,7 @@ impl PendingJoin {
                 uploads: Arc::clone(uploads),
                 locks: Arc::clone(&components.locks),
                 mounts: Arc::clone(mounts),
+                admin: components.admin.clone(),
             }),
         };
         let mut running = JoinSet::new();
@@ -268,7 +270,7 @@ impl PendingJoin {
         running.spawn(worker.keep_peers_consistent());
         jobs.set_peers(Arc::clone(&nodes) as _, &components.replicator);
         running.spawn(Arc::clone(mounts).follow_twin(nodes.watch_twin()));
-        running.spawn(Arc::clone(mounts).follow_peers());
+        running.spawn(Arc::clone(mounts).keep_publishing());
         (running, Some(secret))
     }
 }

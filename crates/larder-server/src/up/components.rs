@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The components that the front ends and the cluster are started with.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use larder_client::{Filesystem, rights::ReplicatedKeyStore};
 use larder_jobs::Jobs;
@@ -13,6 +13,8 @@ use larder_worker::Worker;
 #[derive(Clone)]
 pub(crate) struct ServerComponents {
     pub(super) admin: larder_http::AdminSlot,
+    /// The other nodes, once this one has joined a cluster.
+    pub(super) cluster: Arc<OnceLock<Arc<larder_cluster::Cluster>>>,
     pub(super) worker: Arc<Worker>,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) mounts: Arc<MountRegistry>,

@@ -22,6 +22,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::restart::Invocation;
 use crate::{
+    effective::EffectiveConfig,
     exit::{CliError, CliResult, Exit},
     machine::{OpenDescriptors, catch_termination},
     output::{self, Format},
@@ -56,21 +57,22 @@ struct StartupLog {
 }
 
 /// Runs this process's `up --detach` in the background.
-pub async fn run(state: &Path, format: Format) -> CliResult {
-    let Invocation { binary, arguments, .. } = Invocation::of_this_process();
-    let mut command = Command::new(binary);
-    command.args(arguments);
+pub async fn run(effective: &EffectiveConfig, format: Format) -> CliResult {
+    let binary = Invocation::of_this_process().binary;
+    let command = effective.launch_settings()?.command(&binary, effective.global())?;
+    let state = &effective.state;
     start(command, state, Echo::Everything(format)).await?;
     output::message(&format!("{:8} {}", "log", state.join(OUTPUT).display()));
     Ok(())
 }
 
-/// Starts `command`, a `larder up` with the state directory `state`.
+/// Starts `command`, a `larder up` with the state directory `state`. Its paths must be absolute.
 pub async fn start(mut command: Command, state: &Path, echo: Echo) -> CliResult {
     create_private(state)?;
     let mut log = StartupLog::open(&state.join(OUTPUT), &mut command, echo)
         .map_err(|error| CliError::from_location_error(&unusable(state, error)))?;
-    // The server must not hold the caller's pipes and locks.
+    // The server must not hold the caller's pipes, locks and working directory.
+    command.current_dir("/");
     OpenDescriptors(BTreeSet::new()).close_others_on_exec();
     let is_interrupted = catch_termination();
     let started = command.arg("--detached").stdin(Stdio::null()).spawn();

@@ -57,6 +57,7 @@ pub(super) struct FrontEnds {
     pub(super) credentials: PathBuf,
     /// The credentials file that is valid on every node of the cluster.
     pub(super) cluster_credentials: Option<PathBuf>,
+    pub(super) context: HttpContext,
     pub(super) keeper: KeeperLink,
     /// What a changed configuration finds in use.
     pub(super) server: watch::Sender<Predecessor>,
@@ -128,8 +129,9 @@ impl FrontEnds {
             front_ends: addresses.clone(),
             version: env!("CARGO_PKG_VERSION"),
         };
-        let running = spawn(control, http, s3, context, snapshots, &components, &stopping);
+        let running = spawn(control, http, s3, context.clone(), snapshots, &components, &stopping);
         Ok(Self {
+            context,
             addresses,
             credentials,
             cluster_credentials,

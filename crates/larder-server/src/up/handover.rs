@@ -46,6 +46,7 @@ pub(super) async fn hand_over(
                 mount.front_end.wait_for_long_changes().await;
             } => {}
             () = signals.next() => {
+                front_ends.begin_shutdown();
                 _ = super::stop(front_ends, components, cluster, signals).await;
                 return Ending::Stop;
             }

@@ -30,7 +30,7 @@ use crate::{
     diagnosis::{
         disks, fuse,
         fuse_features::{self, Deployment},
-        host,
+        fuse_host, host,
     },
     effective::EffectiveConfig,
 };
@@ -225,6 +225,7 @@ impl Inspector {
         let mount = self.mount.as_ref();
         let features = Deployment { config, caches, has_writable_mount, mount }.features();
         checks.push(fuse);
+        checks.extend(config.fuse.mountpoint.iter().flat_map(|_| fuse_host::check()));
         checks.extend(features.iter().map(fuse_features::check));
         *self.fuse_features.lock() = features;
         checks.extend([host::descriptors(), host::memory(config)]);

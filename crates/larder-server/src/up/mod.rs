@@ -14,6 +14,7 @@
 mod admin;
 mod announce;
 mod auth;
+mod bundle;
 mod caches;
 mod cluster;
 mod components;
@@ -32,10 +33,12 @@ mod preflight;
 mod probe;
 mod purge_targets;
 mod reload;
+mod remembered;
 mod restart;
 pub mod rules;
 mod schedules;
 mod signals;
+mod store_recovery;
 mod takeover;
 mod tls;
 mod validation;
@@ -67,6 +70,7 @@ pub(crate) use kubernetes::KubernetesArgs;
 pub use mounts::{add_saved_mounts, open_stores};
 pub use precondition_probe::probe_preconditions;
 pub use preflight::run as preflight;
+pub use remembered::bring_back;
 pub use takeover::detach_all;
 pub use validation::check;
 
@@ -169,8 +173,7 @@ fn run_with(
         spawn_service(crate::machine::purge_freed_memory(Clock::system()));
         let zone =
             options.kubernetes.resolve_zone(effective.config.cluster.zone.as_deref()).await?;
-        let takeover =
-            Takeover::begin(&effective.config, &state, Arc::clone(invocation), options.keep_mount)?;
+        let takeover = Takeover::begin(&effective.config, &state, Arc::clone(invocation), options)?;
         if let Some(point) =
             effective.config.fuse.mountpoint.as_ref().filter(|_| options.mark_mountpoint)
         {
@@ -228,7 +231,6 @@ async fn serve(
     let ServerComponents { worker, filesystem, jobs, mounts, .. } = components.clone();
     mounts.start(rejection).await.map_err(|error| CliError::from_location_error(&error))?;
     let (cluster, secret) = cluster.map(|cluster| cluster.start(&components)).unzip();
-    let secret = secret.flatten();
     let prepared = mounts.wait_for_first().err_into().and_then(|()| probes.check(&worker));
     let prepared = tokio::select! {
         prepared = prepared => prepared,
@@ -237,12 +239,18 @@ async fn serve(
             return Ok(takeover.abandon());
         }
     };
-    let started = match prepared {
-        Ok(()) => FrontEnds::start(&effective, secret, &state, components.clone(), takeover).await,
-        Err(failure) => Err(failure),
-    };
+    let start =
+        FrontEnds::start(&effective, secret.flatten(), &state, components.clone(), takeover);
+    let prepared = prepared.and_then(|()| remembered::prepare(&effective));
+    let started = futures::future::ready(prepared).and_then(|()| start).await;
     let outcome = match started {
         Ok(mut front_ends) => {
+            if let Err(failure) = remembered::commit(&effective.state) {
+                front_ends.begin_shutdown();
+                stop(front_ends, components, cluster, signals).await?;
+                return Err(failure);
+            }
+            mounts.start_publishing().await;
             detach::leave_session(options);
             announce::started(log, &front_ends, &filesystem, &caches, format);
             let reloader =
@@ -346,6 +354,7 @@ async fn open(
         observer,
         uploads,
         admin: larder_http::AdminSlot::default(),
+        cluster: Arc::default(),
         endpoints: Arc::default(),
         locks,
     })
@@ -440,9 +449,13 @@ async fn stop(
         }
         components.jobs.close(components.worker.has_left()).await;
         drop(cluster);
+        let released = match components.worker.has_left() {
+            true => components.mounts.release_configured().await,
+            false => Ok(()),
+        };
         front_ends.stop().await;
         components.flush().await;
-        flushed
+        flushed.and(released.map_err(CliError::from))
     };
     tokio::select! {
         stopped = tokio::time::timeout(STOP_WAIT_MAX, stopped) => stopped.map_err(|_| {

@@ -56,20 +56,18 @@ pub(super) fn configured(effective: &EffectiveConfig) -> Vec<Definition> {
     all.map(|it| it.expect("`Config` has parsed the same tables")).collect()
 }
 
-/// Adds the adopted mounts and those that `larder mount` defines to a configuration, unless it
-/// overrides them.
+/// Adds the cluster's mounts to a configuration, unless it overrides them.
 ///
 /// Fails with `Invalid` if a saved mount is invalid.
 pub fn add_saved_mounts(effective: &mut EffectiveConfig) -> Result<()> {
     let EffectiveConfig { config, layers, state, .. } = effective;
-    let adopts = config.mount.is_empty() && config.cluster.listen.is_some();
-    let adopted = larder_mounts::adopted_mounts(state).filter(|_| adopts).unwrap_or_default();
-    let commands = larder_mounts::command_mounts(state);
-    for (mounts, source) in [(adopted, ConfigSource::Cluster), (commands, ConfigSource::Command)] {
-        for (name, values) in mounts {
-            if !layers.has_mount(&name) {
-                layers.adopt_mount(&values, source)?;
-            }
+    for (name, saved) in larder_mounts::saved_mounts(state, config.cluster.listen.is_some()) {
+        let source = match saved.origin {
+            MountOrigin::Cluster => ConfigSource::Cluster,
+            _ => ConfigSource::Command,
+        };
+        if !layers.has_mount(&name) {
+            layers.adopt_mount(&saved.values, source)?;
         }
     }
     *config = Config::from_layers(layers)?;
@@ -77,7 +75,7 @@ pub fn add_saved_mounts(effective: &mut EffectiveConfig) -> Result<()> {
 }
 
 /// Returns whether a setting may refer to the mount `name`, although `config` does not define it:
-/// the node gets all its mounts at run time, or `larder mount` has ever defined `name`.
+/// the node gets all its mounts at run time, or the cluster has ever had `name`.
 pub(super) fn may_exist(config: &Config, name: &MountName) -> bool {
     config.mount.is_empty()
         || state_of(config).is_ok_and(|state| larder_mounts::was_ever_added(&state, name))

@@ -28,6 +28,7 @@ pub(super) struct PeerRouteServer {
     pub(super) uploads: Arc<Uploads>,
     pub(super) locks: Arc<larder_coordination::LockService>,
     pub(super) mounts: Arc<MountRegistry>,
+    pub(super) admin: larder_http::AdminSlot,
 }
 
 #[async_trait]
@@ -60,20 +61,19 @@ impl DelegatedRoutes for PeerRouteServer {
         })
     }
 
+    fn support_files(&self) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            let files = self.admin.wait().await?.support_files().await?;
+            Ok(serde_json::json!(files).to_string().into())
+        })
+    }
+
     fn upload_message(&self, message: Bytes) -> BoxFuture<'_, Bytes> {
         self.uploads.serve(&self.filesystem, message).boxed()
     }
 
     fn lock_message(&self, message: Bytes) -> BoxFuture<'_, Bytes> {
         self.locks.serve(message).boxed()
-    }
-
-    fn configured_mounts(&self) -> String {
-        self.mounts.advertised()
-    }
-
-    fn adopted_mounts(&self) -> Result<Option<String>> {
-        self.mounts.relayed()
     }
 
     fn mount_question(&self, question: Bytes) -> BoxFuture<'_, Result<Bytes>> {

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 use futures::future::join_all;
 use larder_core::{Clock, Error, MemoryBudget, Metrics, Result};
 use larder_fuse::{BareMountpoint, Passthrough, passthrough_unavailable_reason};
-use larder_mounts::{MountSelector, ProbeResult, adopted_mounts, probe, probe_buckets};
+use larder_mounts::{MountSelector, ProbeResult, probe, probe_buckets};
 use larder_protocol::member::WorkerId;
 use larder_ufs::mount::StoreContext;
 
@@ -85,9 +85,7 @@ async fn check_stores(config: &Config) -> Result<()> {
 /// Returns whether the successor would have no mounts unless another node sends it some.
 fn waits_for_mounts(effective: &EffectiveConfig) -> bool {
     let mut saved = effective.clone();
-    add_saved_mounts(&mut saved).is_ok()
-        && saved.config.mount.is_empty()
-        && adopted_mounts(&effective.state).is_none()
+    add_saved_mounts(&mut saved).is_ok() && saved.config.mount.is_empty()
 }
 
 /// Checks that the successor can mount afresh, if the running server has lost its mount.

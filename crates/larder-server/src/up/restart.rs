@@ -9,6 +9,7 @@
 use std::{
     env,
     ffi::{OsStr, OsString},
+    io,
     net::SocketAddr,
     os::unix::{ffi::OsStrExt, process::CommandExt},
     path::{self, PathBuf},
@@ -21,7 +22,7 @@ use futures::FutureExt;
 use larder_control::{MountContinuity, ServerRun};
 use larder_core::{Error, Random, Result, unblock};
 use larder_http::RestartHook;
-use larder_keeper::KeeperLink;
+use larder_keeper::{KeeperLink, ServerCommand};
 use tokio::{
     sync::{Mutex, watch},
     time::timeout,
@@ -46,7 +47,7 @@ const CHECK_WAIT_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Invocation {
     pub(super) binary: PathBuf,
-    pub(super) arguments: Vec<OsString>,
+    arguments: Vec<OsString>,
     inherited: OpenDescriptors,
 }
 
@@ -60,6 +61,17 @@ impl Invocation {
         let binary = if executed.starts_with("/proc") { name.into() } else { executed };
         let binary = path::absolute(&binary).unwrap_or(binary);
         Self { binary, arguments: arguments.collect(), inherited: OpenDescriptors::list() }
+    }
+
+    /// Returns what starts this server again, with its output in `log`.
+    pub(super) fn command(&self, log: PathBuf) -> io::Result<ServerCommand> {
+        Ok(ServerCommand {
+            binary: self.binary.clone().into(),
+            arguments: self.arguments.clone(),
+            environment: env::vars_os().collect(),
+            directory: env::current_dir()?.into(),
+            log: path::absolute(log)?.into(),
+        })
     }
 
     /// Replaces this process with its successor. Returns only if that fails.

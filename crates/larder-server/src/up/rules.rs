@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Converts `[[rules]]` tables into the worker's cache rules.
 
-use larder_core::{ByteSize, Error, Freshness, Result};
+use larder_core::{ByteSize, Error, Freshness, MountName, Result};
 use larder_mounts::{Mount, MountSelector};
 use larder_worker::{Rule, check_rules};
 
@@ -38,15 +38,11 @@ pub(super) fn check(config: &Config) -> Result<()> {
     check_rules(&rules)?;
     for rule in &rules {
         let Some(name) = rule.path.mount() else { continue };
-        let matches_name = |mount: &Mount| match &mount.name {
-            MountSelector::One(known) => known == name,
-            MountSelector::AllBuckets => true,
-        };
         let revalidates_always = |mount: &Mount| {
             mount.freshness.is_some_and(|freshness| freshness.0 == Freshness::Always)
         };
         if rule.freshness.is_some_and(|it| it != Freshness::Always)
-            && config.mount.iter().any(|it| matches_name(it) && revalidates_always(it))
+            && config.mount.iter().any(|it| defines(it, name) && revalidates_always(it))
         {
             return Err(Error::invalid(format!(
                 "rule {}: its mount has freshness = \"always\", which no rule extends; give the \
@@ -54,17 +50,25 @@ pub(super) fn check(config: &Config) -> Result<()> {
                 rule.path
             )));
         }
-        if config.mount.iter().any(matches_name) || may_exist(config, name) {
-            continue;
-        }
-        let known: Vec<String> = config.mount.iter().map(|mount| mount.name.to_string()).collect();
-        return Err(Error::invalid(format!(
-            "rule {}: there is no mount '{name}'; available: {}",
-            rule.path,
-            known.join(", ")
-        )));
+        check_mount(config, name).map_err(|it| it.context(format!("rule {}", rule.path)))?;
     }
     check_pins(&rules, capacity(config))
+}
+
+/// Fails with `Invalid` if a setting names a mount that this node can't have.
+pub(super) fn check_mount(config: &Config, name: &MountName) -> Result<()> {
+    if config.mount.iter().any(|it| defines(it, name)) || may_exist(config, name) {
+        return Ok(());
+    }
+    let known: Vec<String> = config.mount.iter().map(|mount| mount.name.to_string()).collect();
+    Err(Error::invalid(format!("there is no mount '{name}'; available: {}", known.join(", "))))
+}
+
+fn defines(mount: &Mount, name: &MountName) -> bool {
+    match &mount.name {
+        MountSelector::One(known) => known == name,
+        MountSelector::AllBuckets => true,
+    }
 }
 
 /// Returns the total cache capacity, if every cache directory has a configured size.

@@ -26,7 +26,11 @@ use larder_staging::StagingBacklog;
 use tokio::{runtime, time::timeout};
 
 use super::{restart::Invocation, signals::Ending};
-use crate::{config::Config, state::StateDirectory};
+use crate::{
+    config::Config,
+    server_arguments::Up,
+    state::{OUTPUT, StateDirectory},
+};
 
 /// The name of the S3 listener's descriptor.
 const S3: &str = "s3";
@@ -60,8 +64,9 @@ impl Takeover {
         config: &Config,
         state: &StateDirectory,
         invocation: Arc<Invocation>,
-        keeps_mount: bool,
+        options: &Up,
     ) -> Result<Self> {
+        let keeps_mount = options.keep_mount;
         let (keeper, mut inherited) = KeeperLink::open(&state.path(""))?;
         let count = inherited.descriptors.len();
         inherited.descriptors.retain(|name, descriptor| {
@@ -81,7 +86,15 @@ impl Takeover {
         }
         let wait_max = larder_fuse::uninterruptible_wait_max().unwrap_or(Duration::MAX);
         let keep_for = config.fuse.keep_for.0.min(wait_max);
-        let own = Holdings { keep_for, ..Holdings::default() };
+        let mut own = Holdings { keep_for, ..Holdings::default() };
+        // Whoever has started any other server also starts the next one.
+        if options.detached
+            && !keeps_mount
+            && let Err(error) =
+                invocation.command(state.path(OUTPUT)).and_then(|it| own.set_relaunch(&it))
+        {
+            tracing::warn!(%error, "nothing will start this server again if it dies");
+        }
         let node = state.worker_id()?;
         Ok(Self { keeper, is_successor: count > 0, invocation, inherited, own, node, keeps_mount })
     }

@@ -13,7 +13,7 @@ use larder_core::{
 };
 use rustix::process::{Resource, getrlimit};
 
-use super::{order::Order, upload_queue::UploadQueue};
+use super::upload_queue::{Order, UploadQueue};
 use crate::{draft::Draft, drafts::Drafts, staging::Staging};
 
 /// Beyond these limits of a queue, a call waits for its own change.
@@ -31,16 +31,16 @@ impl Staging {
     pub async fn wait_in_line(&self, mount: &MountName, order: Order) -> Result<()> {
         let queue = self.queues.get(mount).filter(|_| self.must_wait(mount, order));
         let Some(queue) = queue else { return Ok(()) };
-        Box::pin(waiting(Wait::Store, queue.wait_in_line())).await
+        Box::pin(waiting(Wait::Store, queue.wait_in_line(order))).await
     }
 
     /// Returns whether [`Self::wait_in_line`] would have to wait.
     pub fn must_wait(&self, mount: &MountName, order: Order) -> bool {
         let has_uploads = || self.queues.get(mount).is_some_and(|it| it.size().entries > 0);
-        order == Order::AfterUploads && has_uploads()
+        order != Order::Any && has_uploads()
     }
 
-    /// Waits until the store has the new directories and the removals in `scope`.
+    /// Waits until the store has the changes in `scope` that have no draft.
     ///
     /// Fails with `Unavailable` if one of them fails.
     pub async fn wait_for_names(&self, scope: UploadScope<'_>) -> Result<()> {

@@ -190,6 +190,11 @@ impl Entries {
         self.acknowledged.iter().map(|(_, id)| *id).collect()
     }
 
+    /// Returns the acknowledged entries that are not removals.
+    pub(super) fn uploads(&self) -> Vec<EntryId> {
+        self.uploads.iter().map(|(_, id)| *id).collect()
+    }
+
     pub(super) fn has_unacknowledged(&self) -> bool {
         self.by_id.len() > self.acknowledged.len()
     }

@@ -19,8 +19,9 @@
 //! | `synced` | lets a queue survive a reboot |
 //! | `queued_draft` | how a draft is acknowledged, and how it changes afterwards |
 //! | `draft_turns`, `draft_entries` | sending a draft in its turns; the entries that it has |
-//! | `queued_names` | new directories and removals, which have no draft |
+//! | `queued_names` | new directories, removals and updates of metadata, which have no draft |
 //! | `name_table`, `name_record` | their state; their records on disk, and their requests |
+//! | `metadata_update`, `queued_updates` | what an update changes; its requests |
 //! | `order` | which files must not overtake earlier ones |
 //! | `queues` | the queue of each mount |
 //! | `upload_queue` | tickets, turns and waits |
@@ -35,11 +36,13 @@ mod draft_turns;
 mod entries;
 mod left;
 mod losses;
+mod metadata_update;
 mod name_record;
 mod name_table;
 mod order;
 mod queued_draft;
 mod queued_names;
+mod queued_updates;
 mod queues;
 mod retry;
 mod synced;
@@ -51,11 +54,13 @@ pub(crate) use draft_entries::DraftEntries;
 pub use draft_turns::TurnKind;
 pub(crate) use entries::QueuePlace;
 pub(crate) use losses::{LOSS, Losses};
+pub use metadata_update::{MetadataUpdate, UpdateListener};
 pub(crate) use name_record::left_names;
 pub use name_table::NameChange;
 pub(crate) use name_table::QueuedNames;
-pub use order::{Order, is_marker, is_marker_by_name, is_table_commit};
+pub use order::{is_marker, is_marker_by_name, is_table_commit};
 pub(crate) use queues::UploadQueues;
 pub(crate) use retry::{BACKGROUND_BACKOFF, is_permanent};
 pub(crate) use synced::adopt_synced_queue;
+pub use upload_queue::Order;
 pub use upload_queue::Sender;

@@ -15,7 +15,7 @@ use larder_client::{
     write::{Precondition, WriteRequest},
 };
 use larder_core::{
-    Attributes, Error, ErrorKind, Key, Path, Result, RetryPolicy, UnixMillis, Validator,
+    Attributes, Error, ErrorKind, FileStatus, Key, Path, Result, RetryPolicy, UnixMillis, Validator,
 };
 
 use super::{
@@ -29,10 +29,10 @@ use crate::staging::{Staging, failed};
 pub(super) const NAME_RECORD: &str = "name";
 
 impl NameChange {
-    /// Returns whether the change stays queued after `error`. A removal that the store denies is
-    /// given up, because nothing else could end it.
+    /// Returns whether the change stays queued after `error`. If the store denies it, it is given
+    /// up, because nothing else could end it. Only a new directory can still be removed.
     pub(super) fn is_retried_after(&self, error: &Error) -> bool {
-        let awaits_permission = error.kind() == ErrorKind::Denied && !self.is_removal();
+        let awaits_permission = error.kind() == ErrorKind::Denied && self.is_creation();
         !is_permanent(error) && (error.is_transient() || awaits_permission)
     }
 }
@@ -60,8 +60,9 @@ impl Staging {
         Ok(files)
     }
 
-    /// Makes an acknowledged change in the store. A repeat has no further effect.
-    pub(super) async fn apply(&self, record: &NameRecord) -> Result<()> {
+    /// Makes an acknowledged change in the store. A repeat has no further effect. Returns what an
+    /// update has made of the object that its call has seen.
+    pub(super) async fn apply(&self, record: &NameRecord) -> Result<Option<FileStatus>> {
         let NameRecord { path, change, .. } = record;
         let location = self.location_of(path);
         if location.is_none() {
@@ -74,7 +75,11 @@ impl Staging {
         if time + PERMIT_AGE_MAX <= self.now() {
             self.check_not_overtaken(record).await?;
         }
-        self.send_name(&self.grant_of(record.user), path, change, Some(time)).await
+        let grant = &self.grant_of(record.user);
+        match change {
+            NameChange::UpdateMetadata(update) => self.send_update(grant, path, update, time).await,
+            _ => self.send_name(grant, path, change, Some(time)).await.map(|()| None),
+        }
     }
 
     /// Sends the request of a change. If that was `acknowledged` at some time, what other clients
@@ -88,10 +93,10 @@ impl Staging {
     ) -> Result<()> {
         match (change, acknowledged) {
             (NameChange::CreateDirectory(marker), None) => {
-                self.put_marker(grant, path, marker, Precondition::Absent).await
+                self.put_marker(grant, path, marker).await
             }
             (NameChange::CreateDirectory(marker), Some(_)) => {
-                match self.put_marker(grant, path, marker, Precondition::Unique).await {
+                match self.put_marker(grant, path, marker).await {
                     Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
                     put => put,
                 }
@@ -101,6 +106,9 @@ impl Staging {
             }
             (NameChange::RemoveFile(_) | NameChange::RemoveDirectory, _) => {
                 self.filesystem.remove(grant, path.clone()).await
+            }
+            (NameChange::UpdateMetadata(update), _) => {
+                self.send_update(grant, path, update, self.now()).await.map(drop)
             }
         }
     }
@@ -121,7 +129,7 @@ impl Staging {
                 let marker = self.current_status(larder, path).await?;
                 marker.is_some_and(|it| is_written_after(&it, time.to_system_time()))
             }
-            NameChange::RemoveFile(_) => false,
+            NameChange::RemoveFile(_) | NameChange::UpdateMetadata(_) => false,
         };
         match is_overtaken {
             true => Err(Error::stale("another client has used that name in the meantime")),
@@ -129,20 +137,14 @@ impl Staging {
         }
     }
 
-    async fn put_marker(
-        &self,
-        grant: &Grant,
-        path: &Path,
-        attributes: &Attributes,
-        only_if: Precondition,
-    ) -> Result<()> {
+    async fn put_marker(&self, grant: &Grant, path: &Path, attributes: &Attributes) -> Result<()> {
         let write = || {
             let request = WriteRequest {
                 path: path.clone(),
                 length: 0,
                 body: Box::pin(stream::empty()),
                 attributes: attributes.clone(),
-                only_if: Some(only_if.clone()),
+                only_if: Some(Precondition::Unique),
                 is_bulk: false,
             };
             self.filesystem.write(grant, request)
@@ -176,7 +178,7 @@ impl Staging {
     }
 }
 
-/// Returns the new directories and the removals that have records in a staging directory.
+/// Returns the changes of names that have records in a staging directory.
 pub(crate) fn left_names(directory: &LocalPath) -> impl Iterator<Item = WaitingFile> {
     files_with_extension(directory, NAME_RECORD).filter_map(|file| {
         let NameRecord { path, time, .. } = NameRecord::read(&file)?;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The table of the new directories and the removals that are queued. A name has at most one.
+//! The table of the queued changes that have no draft. A name has at most one.
 //!
 //! Locking: one lock guards the table. It is taken before that of a queue, and is held while a
 //! record is written.
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     entries::{EntryId, QueuePlace, Standing},
+    metadata_update::MetadataUpdate,
     upload_queue::{Ticket, UploadQueue},
 };
 
@@ -43,6 +44,8 @@ pub enum NameChange {
     RemoveFile(Option<Validator>),
     /// Removes the marker of an empty directory.
     RemoveDirectory,
+    /// Changes the metadata of a stored file or marker. It is always acknowledged early.
+    UpdateMetadata(Box<MetadataUpdate>),
 }
 
 /// The on-disk description of a queued change. Its fields are those of a draft's record.
@@ -61,7 +64,11 @@ pub(super) struct NameRecord {
 
 impl NameChange {
     pub(super) fn is_removal(&self) -> bool {
-        !matches!(self, Self::CreateDirectory(_))
+        matches!(self, Self::RemoveFile(_) | Self::RemoveDirectory)
+    }
+
+    pub(super) fn is_creation(&self) -> bool {
+        matches!(self, Self::CreateDirectory(_))
     }
 }
 
@@ -114,7 +121,7 @@ impl QueuedNames {
             UploadScope::Parents(path) => {
                 let key = path.key.name().trim_end_matches('/');
                 let above = key.match_indices('/').filter_map(|(slash, _)| get(&key[..=slash]));
-                above.filter(|it| !it.record.change.is_removal()).collect()
+                above.filter(|it| it.record.change.is_creation()).collect()
             }
             UploadScope::Level(_, prefix) => {
                 below(&names, mount, prefix).filter(|it| is_in_level(it, prefix)).collect()

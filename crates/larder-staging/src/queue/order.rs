@@ -12,15 +12,6 @@ use crate::draft::DraftState;
 /// The directories in which Delta, Hudi and Lance commit.
 const COMMIT_DIRECTORIES: [&str; 3] = [DELTA_LOG, ".hoodie", "_versions"];
 
-/// Whether a change waits for the uploads that were acknowledged before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
-    /// It does not.
-    Any,
-    /// It does, because it may remove data from the store, or point a reader to other files.
-    AfterUploads,
-}
-
 impl DraftState {
     pub(crate) fn is_ordered(&self) -> bool {
         let is_append = self.target.stored().is_some() && self.edits.edited <= self.bytes.saved;

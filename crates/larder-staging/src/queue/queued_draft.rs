@@ -15,9 +15,8 @@ use larder_core::{
 use super::{
     draft_entries::{Entered, QueuedClose},
     entries::{QueuePlace, Standing},
-    order::Order,
     times::{PERMIT_AGE_MAX, is_written_after, is_written_before},
-    upload_queue::{FOLLOWS_LOST_UPLOAD, Ticket},
+    upload_queue::{FOLLOWS_LOST_UPLOAD, Order, Ticket},
 };
 use crate::{
     change_set::EditKind,
@@ -117,7 +116,7 @@ impl Draft {
         if !(self.has_unsaved_data() && self.lock().is_ordered()) {
             return Ok(());
         }
-        let error = match self.staging.wait_in_line(&self.path().mount, Order::AfterUploads).await {
+        let error = match self.staging.wait_in_line(&self.path().mount, Order::AfterAll).await {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };

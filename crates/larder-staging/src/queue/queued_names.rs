@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How a new directory or a removal enters its queue, changes there, and leaves it.
+//! How a change without a draft enters its queue, changes there, and leaves it.
 //!
 //! A directory's marker reaches the store before anything below it. So while it is queued, the
 //! store has no entry of that directory.
@@ -7,14 +7,13 @@
 use std::sync::Arc;
 
 use larder_client::{Caller, Grant, QueuePermit, UploadScope};
-use larder_core::{Attributes, Error, Path, Result, TaskKind, UnixMillis};
+use larder_core::{Attributes, Error, FileStatus, Path, Result, TaskKind, UnixMillis};
 
 use super::{
-    entries::QueuePlace,
+    entries::{EntryId, QueuePlace},
     name_table::{NameChange, NameRecord, QueuedName},
-    order::Order,
     retry::FailedAttempt,
-    upload_queue::{FOLLOWS_LOST_UPLOAD, Sender},
+    upload_queue::{FOLLOWS_LOST_UPLOAD, Order, Sender},
 };
 use crate::{
     staging::{Staging, remove},
@@ -48,8 +47,7 @@ impl Staging {
         permits: Vec<QueuePermit>,
     ) -> Result<()> {
         let queue = self.queue_of(&path.mount);
-        // A hierarchical store removes a directory only after its entries.
-        let place = queue.last_place(matches!(change, NameChange::RemoveDirectory));
+        let place = queue.last_place(false);
         let record = NameRecord {
             path: path.clone(),
             queued: QueuePlace { is_removal: change.is_removal(), ..place },
@@ -77,22 +75,23 @@ impl Staging {
         }
     }
 
-    /// Returns whether any new directory or removal is queued.
+    /// Returns whether any change without a draft is queued.
     pub fn has_queued_names(&self) -> bool {
         !self.names.is_empty()
     }
 
-    /// Returns the attributes of `directory` if its marker is queued.
+    /// Returns the attributes of `directory` if its marker, or an update of that, is queued.
     pub fn queued_directory(&self, directory: &Path) -> Option<Attributes> {
         match &self.names.0.read().get(directory)?.record.change {
             NameChange::CreateDirectory(attributes) => Some(Attributes::clone(attributes)),
+            NameChange::UpdateMetadata(update) => update.shown().attributes.map(|it| *it),
             NameChange::RemoveFile(_) | NameChange::RemoveDirectory => None,
         }
     }
 
     /// Returns whether the marker of `directory` is queued, so that the store has nothing in it.
     pub fn is_directory_queued(&self, directory: &Path) -> bool {
-        self.names.0.read().get(directory).is_some_and(|it| !it.record.change.is_removal())
+        self.names.0.read().get(directory).is_some_and(|it| it.record.change.is_creation())
     }
 
     /// Returns whether the removal of a file or directory is queued.
@@ -102,7 +101,7 @@ impl Staging {
 
     /// Returns the directories in `directory` whose markers are queued.
     pub fn queued_directories_in(&self, directory: &Path) -> Vec<Path> {
-        self.names.entries_of(directory, |change| !change.is_removal())
+        self.names.entries_of(directory, NameChange::is_creation)
     }
 
     /// Returns the entries of `directory` whose removal is queued, in order.
@@ -110,29 +109,25 @@ impl Staging {
         self.names.entries_of(directory, NameChange::is_removal)
     }
 
-    /// Changes the attributes of a queued marker, and returns them. Returns `None` if it is too
-    /// late to change them.
-    pub fn amend_directory(
-        &self,
-        directory: &Path,
-        amend: impl FnOnce(&mut Attributes),
-    ) -> Option<Attributes> {
+    /// Adds the fields that `amend` writes to a queued marker or update. Returns `false` if there
+    /// is none, or it is too late to change it.
+    pub fn amend_update(&self, path: &Path, amend: impl FnOnce(&mut Attributes)) -> bool {
         let mut names = self.names.0.write();
-        let name = names.get_mut(directory).filter(|it| !it.may_be_applied)?;
+        let Some(name) = names.get_mut(path).filter(|it| !it.may_be_applied) else { return false };
         let mut record = name.record.clone();
-        let NameChange::CreateDirectory(attributes) = &mut record.change else { return None };
-        amend(attributes);
-        let attributes = Attributes::clone(attributes);
-        record.write(&name.file).ok()?;
-        name.record = record;
-        Some(attributes)
+        match &mut record.change {
+            NameChange::CreateDirectory(attributes) => amend(attributes),
+            NameChange::UpdateMetadata(update) => amend(&mut update.fields),
+            NameChange::RemoveFile(_) | NameChange::RemoveDirectory => return false,
+        }
+        record.write(&name.file).map(|()| name.record = record).is_ok()
     }
 
     /// Takes the marker of an empty directory out of the queue. Returns `false` if it is too late.
     pub fn cancel_directory(&self, directory: &Path) -> bool {
         let mut names = self.names.0.write();
         let name = names.get(directory);
-        let name = name.filter(|it| !it.may_be_applied && !it.record.change.is_removal());
+        let name = name.filter(|it| !it.may_be_applied && it.record.change.is_creation());
         name.map(|it| remove(&it.file)).is_some() && names.remove(directory).is_some()
     }
 
@@ -180,11 +175,15 @@ impl Staging {
             && let Some((record, was_in_doubt)) = self.names.begin_attempt(&path, sender.id())
         {
             if turn.is_cancelled() {
-                return self.end_change(&path, &Err(Error::stale(FOLLOWS_LOST_UPLOAD)));
+                return self.end_change(&record, Err(Error::stale(FOLLOWS_LOST_UPLOAD)));
             }
-            let error = match self.apply(&record).await {
+            let sent = async {
+                self.wait_for_entries(&record, sender.id()).await?;
+                self.apply(&record).await
+            };
+            let error = match sent.await {
                 Err(error) if record.change.is_retried_after(&error) => error,
-                ended => return self.end_change(&path, &ended),
+                ended => return self.end_change(&record, ended),
             };
             tracing::warn!(%path, %error, "a queued change has failed; will retry");
             if let Some(name) = self.names.0.write().get_mut(&path) {
@@ -194,13 +193,29 @@ impl Staging {
         }
     }
 
-    fn end_change(&self, path: &Path, outcome: &Result<()>) {
+    /// Has the removal of a directory follow those of its entries, as a hierarchical store needs.
+    async fn wait_for_entries(&self, record: &NameRecord, own: EntryId) -> Result<()> {
+        let NameRecord { path, change: NameChange::RemoveDirectory, .. } = record else {
+            return Ok(());
+        };
+        let mut below = self.names.select(UploadScope::Prefix(&path.mount, path.key.as_str()));
+        below.retain(|it| *it != own);
+        self.queue_of(&path.mount).wait_for(&below).await
+    }
+
+    /// Ends a change. The calls that wait for it go on when its turn is dropped.
+    fn end_change(&self, record: &NameRecord, outcome: Result<Option<FileStatus>>) {
+        let path = &record.path;
         let mut names = self.names.0.write();
         let Some(name) = names.remove(path) else { return };
-        if let Err(error) = outcome {
+        if let Err(error) = &outcome {
             tracing::warn!(%path, %error, "a queued change cannot be made; discarding it");
             self.losses.record(&name.file, path);
         }
         remove(&name.file);
+        drop(names);
+        if let NameChange::UpdateMetadata(update) = &record.change {
+            self.report_update(path, &update.seen, outcome.unwrap_or_default());
+        }
     }
 }

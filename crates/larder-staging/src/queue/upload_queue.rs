@@ -38,6 +38,17 @@ pub(crate) struct UploadQueue {
     has_changed: Notify,
 }
 
+/// Which of the changes that were acknowledged before it a change waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// None.
+    Any,
+    /// All but the removals, because it is a removal too.
+    AfterUploads,
+    /// All, because it may replace data in the store, or point a reader to other files.
+    AfterAll,
+}
+
 /// Keeps an entry in its queue.
 #[derive(Debug)]
 pub(super) struct Ticket {
@@ -88,12 +99,17 @@ impl UploadQueue {
         self.entries.lock().has_unacknowledged()
     }
 
-    /// Enters an ordered change whose call waits, and returns when its turn has come.
+    /// Enters a change whose call waits, and returns when its turn has come.
     ///
     /// Fails with `Unavailable` if an earlier upload fails, and permanently if one is given up.
-    pub(super) async fn wait_in_line(self: &Arc<Self>) -> Result<()> {
+    pub(super) async fn wait_in_line(self: &Arc<Self>, order: Order) -> Result<()> {
         let ticket = self.insert(Standing::Awaited, self.last_place(true));
-        self.wait_for_all().await?;
+        let earlier = match order {
+            Order::Any => Vec::new(),
+            Order::AfterUploads => self.entries.lock().uploads(),
+            Order::AfterAll => self.entries.lock().acknowledged(),
+        };
+        self.wait_for(&earlier).await?;
         match ticket.is_cancelled() {
             true => Err(Error::unavailable(FOLLOWS_LOST_UPLOAD).permanent()),
             false => Ok(()),

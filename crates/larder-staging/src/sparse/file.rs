@@ -409,3 +409,56 @@ impl StagedFile {
 fn piece_of<'a>(buffer: &'a mut [u8], offset: u64, range: &Range<u64>) -> &'a mut [u8] {
     &mut buffer[(range.start - offset) as usize..(range.end - offset) as usize]
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{fs::File, path::Path};
+
+    use larder_core::UnixMillis;
+
+    use super::*;
+
+    /// Opens the data file `path` as a new process does.
+    fn reopen(path: &Path) -> StagedFile {
+        let file = File::options().read(true).write(true).open(path).expect("the file exists");
+        StagedFile::new(file, path.to_owned()).load_holes().expect("the log is readable")
+    }
+
+    /// Returns a file of 30 bytes that only its base has.
+    fn hollow_file(directory: &Path) -> StagedFile {
+        let path = directory.join("data");
+        File::create(&path).and_then(|it| it.set_len(30)).expect("the disk has room");
+        let base = FileStatus {
+            length: 30,
+            version: Version::new("base"),
+            modified: UnixMillis(0),
+            attributes: None,
+            execute_bits: 0,
+        };
+        log::write(&path, &base, &std::iter::once(0..30).collect()).expect("the disk has room");
+        reopen(&path)
+    }
+
+    #[test]
+    fn a_filled_block_is_no_hole_even_after_a_restart() {
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let staged = hollow_file(directory.path());
+        staged.fill_block(&(10..20), &[1; 10], 0).expect("the disk has room");
+        assert_eq!(staged.holes(), [0..10, 20..30]);
+        assert_eq!(reopen(&staged.path).holes(), staged.holes());
+    }
+
+    #[test]
+    fn bytes_that_were_cut_off_do_not_return_from_the_base() {
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let staged = hollow_file(directory.path());
+        staged.set_length(10).and_then(|()| staged.set_length(30)).expect("the disk has room");
+        for file in [reopen(&staged.path), staged] {
+            let mut tail = [1; 20];
+            assert_eq!(file.read(&mut tail, 10).ok(), Some(20));
+            assert_eq!(tail, [0; 20]);
+            let is_in_base = |range| file.is_in(&Version::new("base"), &range);
+            assert!(is_in_base(0..10) && !is_in_base(10..11));
+        }
+    }
+}

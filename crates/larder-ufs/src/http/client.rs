@@ -279,16 +279,20 @@ impl StoreHttpClient {
                     "the certificate of {server} is not trusted ({refused}); name it or its CA \
                      in ca_file or AWS_CA_BUNDLE"
                 ))
-                .with_source(error);
+                .with_source(error)
+                .unsent();
             }
             cause = current.source();
         }
-        let what = if error.is_connect() { "can't be reached" } else { "broke the connection" };
         let by = self.connector.proxies.proxy_for(uri).map_or_else(String::new, |proxy| {
             let host = proxy.uri().authority().map_or("", |authority| authority.as_str());
             format!(" via the proxy {host} (set by HTTP_PROXY or HTTPS_PROXY)")
         });
-        Error::unavailable(format!("{server} {what}{by}")).with_source(error)
+        let failure = match error.is_connect() {
+            true => Error::unavailable(format!("{server} can't be reached{by}")).unsent(),
+            false => Error::unavailable(format!("{server} broke the connection{by}")),
+        };
+        failure.with_source(error)
     }
 }
 

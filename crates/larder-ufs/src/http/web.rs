@@ -38,7 +38,7 @@ impl DocumentClient {
             uri.scheme_str().is_some_and(|it| it == "https" || uri.host().is_some_and(is_loopback))
         };
         url.parse().ok().filter(is_safe).ok_or_else(|| {
-            Error::invalid(format!("invalid URL '{url}'; expected https://HOST/PATH"))
+            Error::invalid(format!("invalid URL '{}'; expected https://HOST/PATH", shown(url)))
         })
     }
 
@@ -58,6 +58,11 @@ impl DocumentClient {
         head.status
             .is_success()
             .then_some(body)
-            .ok_or_else(|| Error::unavailable(format!("{url} returned {}", head.status)))
+            .ok_or_else(|| Error::unavailable(format!("{} returned {}", shown(url), head.status)))
     }
+}
+
+/// Returns `url` without its password and its query, which may have a token.
+fn shown(url: &str) -> String {
+    crate::location::redact_credentials(url.split('?').next().unwrap_or_default())
 }

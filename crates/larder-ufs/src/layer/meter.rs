@@ -9,8 +9,8 @@ use std::{future::Future, sync::Arc};
 
 use futures::{StreamExt, stream};
 use larder_core::{
-    Cause, Clock, Key, Metrics, MountName, RangeSpec, Result,
-    metric::{StoreCauseLabels, StoreLabels, StoreOutcomeLabels},
+    Cause, Clock, Error, Key, Metrics, MountName, Payer, RangeSpec, Result,
+    metric::{StoreCauseLabels, StoreLabels, StoreOutcomeLabels, StoreTotals},
     request::{PendingWait, Wait, wait},
 };
 
@@ -33,21 +33,28 @@ impl Meter {
     }
 
     /// Awaits one request and counts it under `operation`. If the future is dropped before it
-    /// completes, the outcome is `cancelled`.
+    /// completes, the outcome is `cancelled`. A request that found no connection is not billed.
     pub async fn count<T>(
         &self,
         operation: &'static str,
         request: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let start = self.clock.elapsed();
-        let mut guard = OutcomeGuard { meter: self, operation, outcome: "cancelled" };
-        self.metrics.store_requests_by_cause.get_or_create(&self.cause_labels(operation)).inc();
+        let bill = Some((self.cause_labels(operation), Payer::current()));
+        let mut guard = OutcomeGuard { meter: self, operation, outcome: "cancelled", bill };
         let _waiting = wait(Wait::Store);
         let result = request.await;
         guard.outcome = result.as_ref().map_or_else(|error| error.kind().as_str(), |_| "ok");
+        guard.bill.take_if(|_| result.as_ref().is_err_and(Error::is_unsent));
         let seconds = self.clock.elapsed().saturating_sub(start).as_secs_f64();
         self.metrics.store_seconds.get_or_create(&self.labels(operation)).observe(seconds);
         result
+    }
+
+    fn charge(&self, payer: Option<&Payer>, totals: StoreTotals) {
+        if let Some(payer) = payer {
+            self.metrics.payer_bills.add(&self.mount, payer, totals);
+        }
     }
 
     fn labels(&self, operation: &'static str) -> StoreLabels {
@@ -68,10 +75,14 @@ impl Meter {
         let bytes = self.metrics.store_read_bytes.get_or_create(&self.labels("read")).clone();
         let labels = self.cause_labels("read");
         let of_cause = self.metrics.store_bytes_by_cause.get_or_create(&labels).clone();
+        let meter = self.clone();
+        let payer = Payer::current();
         body.inspect(move |chunk| {
             if let Ok(chunk) = chunk {
-                bytes.inc_by(chunk.len() as u64);
-                of_cause.inc_by(chunk.len() as u64);
+                let read_bytes = chunk.len() as u64;
+                bytes.inc_by(read_bytes);
+                of_cause.inc_by(read_bytes);
+                meter.charge(payer.as_ref(), StoreTotals { read_bytes, ..StoreTotals::default() });
             }
         })
         .boxed()
@@ -84,6 +95,8 @@ struct OutcomeGuard<'a> {
     meter: &'a Meter,
     operation: &'static str,
     outcome: &'static str,
+    /// Why and for whom it was sent. `None` if it never was.
+    bill: Option<(StoreCauseLabels, Option<Payer>)>,
 }
 
 impl Drop for OutcomeGuard<'_> {
@@ -92,6 +105,10 @@ impl Drop for OutcomeGuard<'_> {
         let Self { operation, outcome, .. } = *self;
         let labels = StoreOutcomeLabels { mount, operation, outcome };
         self.meter.metrics.store_requests.get_or_create(&labels).inc();
+        if let Some((cause, payer)) = &self.bill {
+            self.meter.metrics.store_requests_by_cause.get_or_create(cause).inc();
+            self.meter.charge(payer.as_ref(), StoreTotals::of_request(operation));
+        }
     }
 }
 

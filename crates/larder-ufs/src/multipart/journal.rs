@@ -103,10 +103,15 @@ impl UploadJournal {
         self.files_of_earlier_processes().into_iter().filter_map(read).collect()
     }
 
+    /// An empty file is removed instead. Its process was killed while it wrote the entry.
     fn files_of_earlier_processes(&self) -> Vec<PathBuf> {
         let Ok(files) = std::fs::read_dir(&self.directory) else { return Vec::new() };
         let is_own = |it: &DirEntry| it.file_name().to_string_lossy().starts_with(&self.own_prefix);
-        files.flatten().filter(|it| !is_own(it)).map(|it| it.path()).collect()
+        let earlier = files.flatten().filter(|it| !is_own(it)).map(|it| it.path());
+        let (empty, entries): (Vec<_>, _) =
+            earlier.partition(|it| it.metadata().is_ok_and(|it| it.len() == 0));
+        empty.into_iter().for_each(|it| _ = std::fs::remove_file(it));
+        entries
     }
 
     fn read(&self, file: PathBuf) -> Option<UploadJournalEntry> {
@@ -161,6 +166,15 @@ mod tests {
         assert_eq!(one.leftover_probes()[0].name, name);
         assert!(other.leftover_probes().is_empty());
         assert!(one.leftovers().is_empty() && journaled_uploads(directory.path()).is_empty());
+    }
+
+    #[test]
+    fn an_entry_that_a_kill_has_left_empty_is_removed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let entry = directory.path().join("1-2");
+        std::fs::write(&entry, "").unwrap();
+        assert!(UploadJournal::new(directory.path(), "s3/one".into()).leftovers().is_empty());
+        assert!(!entry.exists());
     }
 
     #[tokio::test]

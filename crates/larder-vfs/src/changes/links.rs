@@ -103,7 +103,7 @@ impl Vfs {
                 &path,
                 &target.into_vec()[..],
                 attributes,
-                Some(Precondition::Absent),
+                Some(Precondition::Unique),
             )
             .await?
         } else {
@@ -126,7 +126,7 @@ impl Vfs {
         user: u32,
     ) -> Result<Inode> {
         let location = self.names.locate(name)?;
-        self.queue.wait_in_line(&location.file).await?;
+        self.queue.wait_to_link(&*self.names.inode(number)?, &location.file).await?;
         let source = self.names.inode(number)?;
         let from = match &*source {
             Inode::File(path, _) => path.clone(),

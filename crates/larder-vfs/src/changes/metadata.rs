@@ -5,12 +5,16 @@
 use std::sync::Arc;
 
 use larder_client::write::CopyRequest;
-use larder_core::{FileStatus, Owners, Ownership, Path, PosixMetadata, Result, StoreKind, Xattrs};
+use larder_core::{
+    Attributes, Error, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, StoreKind,
+    Xattrs,
+};
 use larder_staging::{Draft, Lineage, StatFields};
 
 use super::setattr::StoredChanges;
 use crate::{
-    coordinator::Change, inodes::Inode, refusal::is_outdated, saves::SaveReason, vfs::Vfs,
+    coordinator::Change, directories::DirectoryChange, inodes::Inode, refusal::is_outdated,
+    saves::SaveReason, vfs::Vfs,
 };
 
 impl Vfs {
@@ -111,6 +115,12 @@ impl Vfs {
         if changes_only_stat && requested == self.names.defaults.stat(status) {
             return Ok(());
         }
+        if Box::pin(self.queue_metadata(number, path, status, changes)).await? {
+            return Ok(());
+        }
+        // An earlier update may just have given the inode other metadata, and another version.
+        let inode = self.names.inode(number)?;
+        let Inode::File(_, status) = &*inode else { return Err(Error::stale("the file changed")) };
         if self.context.begin_change()
             && self.rebind_if_applied(number, path, requested, changes).await
         {
@@ -137,6 +147,47 @@ impl Vfs {
         Ok(())
     }
 
+    /// Leaves `changes` to the queue if it takes them, and returns whether it did. The condition
+    /// and the limit of an extended attribute need the store's current metadata.
+    async fn queue_metadata(
+        &self,
+        number: u64,
+        path: &Path,
+        status: &FileStatus,
+        changes: StoredChanges<'_>,
+    ) -> Result<bool> {
+        if changes.xattr.is_some() {
+            return self.names.wait_for_update(path).await.map(|()| false);
+        }
+        let Some(shown) = self.queue.update_file(path, status, |it| changes.set_in(it)).await?
+        else {
+            return Ok(false);
+        };
+        let is_seen = |it: &Inode| it.is_same(&Inode::File(path.clone(), status.clone()));
+        self.names.inodes.rebind_if(number, Inode::File(path.clone(), shown), is_seen);
+        // While this call uses the inode, a revocation can't make the kernel forget it.
+        self.caches.revoke_lease(path);
+        Ok(true)
+    }
+
+    /// Changes the metadata of a directory.
+    pub(super) async fn set_directory_metadata(
+        &self,
+        path: &Path,
+        changes: StoredChanges<'_>,
+    ) -> Result<()> {
+        self.names.drafts_of(path)?;
+        let StoredChanges { modified, ownership, xattr, .. } = changes;
+        // A directory's permissions are part of its `ownership`.
+        let set = |it: &mut Attributes| StoredChanges { permissions: None, ..changes }.set_in(it);
+        let is_update = xattr.is_none() && (modified.is_some() || !ownership.is_empty());
+        if is_update && Box::pin(self.queue.update_directory(path, set)).await? {
+            return Ok(());
+        }
+        let change = DirectoryChange { ownership, xattr };
+        self.names.directories.set_attributes(path, modified, change).await
+    }
+
     /// Copies the version `status` onto itself with `changes`, and returns the copy.
     async fn copy_with_metadata(
         &self,
@@ -156,12 +207,8 @@ impl Vfs {
         };
         PosixMetadata { permissions, modified }.apply_to(&mut attributes);
         changes.apply_to(&mut attributes)?;
-        let uri = self.names.uri_of(path);
-        let lineage = Lineage::of(&uri, &status);
-        lineage.apply_to(&uri, &mut attributes);
-        if self.coordinator.follows_edits() && self.namespace.is_object_store(path) {
-            lineage.apply_to_update(&uri, &mut attributes);
-        }
+        let is_followed = self.coordinator.follows_edits() && self.namespace.is_object_store(path);
+        Lineage::keep_in_update(&self.names.uri_of(path), &status, &mut attributes, is_followed);
         let attributes = Some(attributes);
         let source = Some(status);
         let request =

@@ -58,6 +58,7 @@ impl Vfs {
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.names.locate(name)?;
         self.queue.check_may_remove(&location.file).await?;
+        self.names.wait_for_update(&location.file).await?;
         self.versions.recall_for_removal(&location.file).await?;
         if location.drafts.get(&location.file).is_none_or(|it| it.may_be_stored()) {
             Box::pin(self.names.directories.keep(&location.directory, &location.file)).await?;

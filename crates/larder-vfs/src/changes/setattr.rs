@@ -2,8 +2,8 @@
 //! `setattr`: changes length, owners, permissions and times.
 //!
 //! A change of owners, permissions, times or extended attributes is in the store when its call
-//! returns, or the call fails. These changes are stored later, together with something that can
-//! still report an error:
+//! returns, or the call fails, unless the queue takes it. These changes are stored later, together
+//! with something that can still report an error:
 //!
 //! | the file | its metadata is stored |
 //! |---|---|
@@ -23,7 +23,6 @@ use rustix::fs::{Access, OFlags};
 
 use crate::{
     coordinator::Change,
-    directories::DirectoryChange,
     handles::DraftHold,
     inodes::{DRAFT_TTL, Inode, Stat, abandoned, parent_directory},
     kernel_caches::SystemCall,
@@ -67,6 +66,13 @@ pub(super) struct StoredChanges<'a> {
 }
 
 impl StoredChanges<'_> {
+    /// Writes the new permissions, times and owners to `attributes`.
+    pub(super) fn set_in(&self, attributes: &mut Attributes) {
+        let Self { permissions, modified, .. } = *self;
+        PosixMetadata { permissions, modified }.apply_to(attributes);
+        self.ownership.apply_to(attributes);
+    }
+
     /// Writes the new owners and extended attributes to `attributes`.
     pub(super) fn apply_to(&self, attributes: &mut Attributes) -> Result<()> {
         self.ownership.apply_to(attributes);
@@ -275,12 +281,7 @@ impl Vfs {
         let inode = self.names.inode(number)?;
         match &*inode {
             Inode::Root => Err(crate::refusal::read_only()),
-            Inode::Directory(path) => {
-                self.names.drafts_of(path)?;
-                let StoredChanges { modified, ownership, xattr, .. } = changes;
-                let change = DirectoryChange { ownership, xattr };
-                self.names.directories.set_attributes(path, modified, change).await
-            }
+            Inode::Directory(path) => self.set_directory_metadata(path, changes).await,
             Inode::File(path, status) if self.names.is_removed(number) => {
                 let mut status = status.clone();
                 let StoredChanges { permissions, modified, .. } = changes;

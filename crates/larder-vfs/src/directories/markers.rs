@@ -142,12 +142,13 @@ impl Directories {
             PosixMetadata { permissions: None, modified: time }.apply_to(marker);
             amended = change.apply_to(marker);
         };
-        if self.amend_queued(directory, amend) {
+        let is_new = self.staging.as_ref().is_some_and(|it| it.is_directory_queued(directory));
+        if is_new && self.amend_queued(directory, amend) {
             return amended;
         }
-        self.wait_for_queued(directory).await?;
         let marker = Self::marker_of(directory)?;
         let _lock = self.lock_marker(directory).await;
+        self.wait_for_queued(directory).await?;
         let _turn = self.exclude_other_nodes(&marker).await?;
         let waiting = self.local.get(directory);
         let local = time.map(LocalTime::set_by_program).or(waiting);
@@ -301,10 +302,10 @@ impl Directories {
     }
 
     async fn save(&self, directory: &Path) -> Result<()> {
-        self.wait_for_queued(directory).await?;
         let _lock = self.lock_marker(directory).await;
         let local = self.local.get(directory).filter(|it| it.saving != Saving::Impossible);
         let Some(local) = local else { return Ok(()) };
+        self.wait_for_queued(directory).await?;
         let is_native = self.filesystem.kind(&directory.mount) == StoreKind::Directory;
         let saved = self.save_time(directory, local).await;
         if !saved.as_ref().is_err_and(|error| error.is_transient()) {

@@ -1,18 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The directories whose markers wait in the upload queue, and the entries whose removal does.
 //!
-//! A queued marker takes its directory's later times and owners, so that one request stores all.
+//! A queued marker or update takes its directory's later times and owners, so that one request
+//! stores all.
 
 use std::{collections::BTreeSet, time::SystemTime};
 
 use larder_client::{
-    UploadScope,
-    message::{ListRequest, ListStart},
+    QueuePermit, UploadScope,
+    message::{ListRequest, ListStart, StatRequest},
 };
-use larder_core::{Attributes, Path, PosixMetadata, Result};
+use larder_core::{Attributes, FileStatus, Path, PosixMetadata, Result};
+use larder_staging::{MetadataUpdate, NameChange};
 
 use super::times::{Directories, names_in};
-use crate::request::current_grant;
+use crate::{refusal::read_only, request::current_grant};
 
 impl Directories {
     /// Returns the names in `directory` that the store still has, although they were removed.
@@ -45,16 +47,58 @@ impl Directories {
     }
 
     /// Like [`Self::touch_queued`], for any change.
-    pub(super) fn amend_queued(
+    pub(crate) fn amend_queued(
         &self,
         directory: &Path,
         amend: impl FnOnce(&mut Attributes),
     ) -> bool {
-        let amended = self.staging.as_ref().and_then(|it| it.amend_directory(directory, amend));
-        amended.map(|marker| self.set_stored(directory, &marker)).is_some()
+        let is_amended = self.staging.as_ref().is_some_and(|it| it.amend_update(directory, amend));
+        if is_amended {
+            self.show_queued(directory);
+        }
+        is_amended
     }
 
-    /// Waits for the queued creation or removal of the marker of `directory`.
+    /// Returns the cached marker of `directory`, if it has one with a time of its own.
+    pub(crate) async fn timed_marker(&self, directory: &Path) -> Option<FileStatus> {
+        let request = StatRequest::with_user_metadata(directory.clone());
+        let marker = self.filesystem.stat(&current_grant(), request).await.ok()?.status;
+        PosixMetadata::from_attributes(marker.attributes.as_deref()?).modified.map(|_| marker)
+    }
+
+    /// Queues the fields that `set` writes for the marker `seen`, with the time that is waiting.
+    /// The caller holds the marker's lock.
+    pub(crate) async fn queue_update(
+        &self,
+        directory: &Path,
+        seen: FileStatus,
+        set: impl FnOnce(&mut Attributes),
+        permits: Vec<QueuePermit>,
+    ) -> Result<()> {
+        let staging = self.staging.as_ref().ok_or_else(read_only)?;
+        let waiting = self.local.get(directory);
+        let update = MetadataUpdate::new(seen, |fields| {
+            let modified = waiting.map(|it| it.time);
+            PosixMetadata { permissions: None, modified }.apply_to(fields);
+            set(fields);
+        });
+        let shown = update.shown().attributes.unwrap_or_default();
+        let change = NameChange::UpdateMetadata(Box::new(update));
+        staging.change_name(&current_grant(), directory, change, Some(permits)).await?;
+        self.set_stored(directory, &shown);
+        if let Some(waiting) = waiting {
+            self.local.finish(directory, waiting, true, || self.emptied.remove(directory));
+        }
+        Ok(())
+    }
+
+    /// Caches the marker of `directory` as the queue has it, and returns whether the queue has it.
+    pub(super) fn show_queued(&self, directory: &Path) -> bool {
+        let marker = self.staging.as_ref().and_then(|it| it.queued_directory(directory));
+        marker.map(|it| self.set_stored(directory, &it)).is_some()
+    }
+
+    /// Waits for the queued change of the marker of `directory`.
     pub(super) async fn wait_for_queued(&self, directory: &Path) -> Result<()> {
         let Some(staging) = &self.staging else { return Ok(()) };
         staging.wait_for_names(UploadScope::Name(directory)).await

@@ -245,8 +245,8 @@ impl Directories {
 
     /// Gets the time of `directory` from the store, and caches it.
     pub(crate) async fn refresh(&self, directory: &Path) {
-        if let Some(marker) = self.staging.as_ref().and_then(|it| it.queued_directory(directory)) {
-            return self.set_stored(directory, &marker);
+        if self.show_queued(directory) {
+            return;
         }
         let ttl = |age| self.namespace.listed_ttl(&Inode::Directory(directory.clone()), age);
         let source = self.time_source(directory);

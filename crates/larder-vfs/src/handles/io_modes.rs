@@ -16,7 +16,8 @@
 //! is trusted for ten minutes, and for as long as the file stays open (`docs/guarantees.md`).
 //!
 //! Locking: one mutex guards the table of open inodes. It is held for a single lookup or update,
-//! while a backing file is registered with the kernel, and while an inode becomes a draft.
+//! while a backing file is registered with the kernel, and while an inode becomes a draft. During a
+//! push (`pushes`) only its inode is locked.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -33,7 +34,7 @@ use larder_staging::{
     Draft, StagedFile,
     mount_journal::{MountJournal, Record, RecordKind, Slot},
 };
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::kernel::Kernel;
 
@@ -70,17 +71,24 @@ pub(crate) struct BackingFile {
     _slot: Slot,
     /// The file's inode number on disk, which is the record's counter; 0 in earlier releases.
     on_disk: u64,
-    /// `None` after an adoption.
-    pub(crate) file: Option<Arc<OpenFile>>,
+    /// After an adoption, empty until the file is found in the cache again.
+    pub(crate) file: OnceLock<Arc<OpenFile>>,
     /// Keeps the file for the next attempt of a writer that has lost a race.
     taken: Mutex<Option<TakenFile>>,
-    /// `None` after an adoption. The file stays intact anyway, because the page store never punches
-    /// holes in a file that it has exposed.
+    /// Without this, the file stays intact anyway, because the page store never punches holes in a
+    /// file that it has exposed. But no writer could take it over once the cache has dropped it.
     hold: Mutex<Option<LocalHold>>,
     has_refused: AtomicBool,
 }
 
 impl BackingFile {
+    /// Holds `local` after an adoption, if that is the file which the kernel reads.
+    pub(crate) fn attach(&self, LocalFile { file, hold }: LocalFile) {
+        if file.metadata().is_ok_and(|it| it.ino() == self.on_disk) && self.file.set(file).is_ok() {
+            *self.hold.lock() = Some(hold);
+        }
+    }
+
     /// Lets the cache evict the file.
     pub(crate) fn unpin(&self) {
         self.hold.lock().take();
@@ -112,13 +120,16 @@ pub(crate) struct IoModes {
     kernel: Arc<dyn Kernel>,
     journal: MountJournal,
     open: Mutex<OpenInodes<Arc<BackingFile>>>,
+    /// Notified when an inode is unlocked.
+    unlocked: Condvar,
     /// The backing files of an earlier release, which has not recorded which files they are.
     unknown: OnceLock<Vec<Weak<BackingFile>>>,
 }
 
 impl IoModes {
     pub(crate) fn new(kernel: Arc<dyn Kernel>, journal: MountJournal) -> Self {
-        Self { kernel, journal, open: Mutex::default(), unknown: OnceLock::new() }
+        let (open, unlocked, unknown) = Default::default();
+        Self { kernel, journal, open, unlocked, unknown }
     }
 
     /// Restores the `opens` of a previous process, each an inode and its backing id. Returns
@@ -163,10 +174,41 @@ impl IoModes {
         self.open.lock().modes.get(&inode)?.backing.clone()
     }
 
+    /// Returns the inodes that are open in passthrough mode.
+    pub(crate) fn passthrough_inodes(&self) -> Vec<u64> {
+        let open = self.open.lock();
+        open.modes.iter().filter(|(_, it)| it.backing.is_some()).map(|(inode, _)| *inode).collect()
+    }
+
     /// Registers an open of `inode` and returns its backing file, if any. An inode that is already
     /// open keeps its mode. Otherwise `local` becomes the backing file if the kernel accepts it.
     pub(crate) fn acquire(&self, inode: u64, local: Option<LocalFile>) -> IoMode {
-        self.open.lock().acquire(inode, || self.register(local?))
+        self.lock_for(inode).acquire(inode, || self.register(local?))
+    }
+
+    /// Returns whether `inode` has exactly one open.
+    pub(super) fn is_sole_open(&self, inode: u64) -> bool {
+        self.open.lock().modes.get(&inode).is_some_and(|it| it.opens == 1)
+    }
+
+    /// Runs `work` if the caller's open is the only one of `inode`. Until it returns, the inode
+    /// gets no further open and does not become a draft.
+    pub(super) fn as_sole_open(&self, inode: u64, work: impl FnOnce(&dyn Kernel)) {
+        match self.open.lock().modes.get_mut(&inode) {
+            Some(open @ OpenInode { opens: 1, backing: None, .. }) => open.is_locked = true,
+            _ => return,
+        }
+        work(&*self.kernel);
+        self.open.lock().modes.entry(inode).and_modify(|it| it.is_locked = false);
+        self.unlocked.notify_all();
+    }
+
+    /// Locks the table, once `inode` is not locked.
+    fn lock_for(&self, inode: u64) -> MutexGuard<'_, OpenInodes<Arc<BackingFile>>> {
+        let mut open = self.open.lock();
+        self.unlocked
+            .wait_while(&mut open, |it| it.modes.get(&inode).is_some_and(|it| it.is_locked));
+        open
     }
 
     /// Registers an open of `draft` and returns its backing id, if the kernel is reading its staged
@@ -202,7 +244,7 @@ impl IoModes {
         }
         let kernel = Arc::clone(&self.kernel);
         let (taken, has_refused) = Default::default();
-        let file = Some(local.file);
+        let file = local.file.into();
         let hold = Mutex::new(Some(local.hold));
         Some(Arc::new(BackingFile {
             id,
@@ -224,7 +266,7 @@ impl IoModes {
         taken: Option<u64>,
         work: impl FnOnce() -> T,
     ) -> Option<T> {
-        let open = self.open.lock();
+        let open = self.lock_for(inode);
         let backing = open.modes.get(&inode).and_then(|it| it.backing.as_ref());
         backing.is_none_or(|it| Some(it.on_disk) == taken).then(work)
     }
@@ -246,6 +288,7 @@ struct OpenInodes<B> {
 struct OpenInode<B> {
     opens: u64,
     backing: Option<B>,
+    is_locked: bool,
 }
 
 impl<B> Default for OpenInodes<B> {
@@ -260,8 +303,11 @@ impl<B: Clone> OpenInodes<B> {
     }
 
     fn acquire(&mut self, inode: u64, decide: impl FnOnce() -> Option<B>) -> Option<B> {
-        let open =
-            self.modes.entry(inode).or_insert_with(|| OpenInode { opens: 0, backing: decide() });
+        let open = self.modes.entry(inode).or_insert_with(|| OpenInode {
+            opens: 0,
+            backing: decide(),
+            is_locked: false,
+        });
         open.opens += 1;
         open.backing.clone()
     }

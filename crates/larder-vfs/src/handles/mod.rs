@@ -2,8 +2,9 @@
 //! Open files, and their records in the mount journal.
 //!
 //! A stored version that is open for reading is an `open_file`, and `open_files` manages all of
-//! them: `io_modes` for passthrough, `small_files` in memory, `readers` while their version is
-//! replaced, and `reopen` after a restart. `faults` declines the read-around of page faults.
+//! them: `io_modes` for passthrough, `small_files` in memory, `pushes` into the kernel's cache,
+//! `readers` while their version is replaced, and `reopen` after a restart. `faults` declines the
+//! read-around of page faults.
 //! Every other handle is a `draft_handle`, and `open_links` has the names that were linked to
 //! those. `backing_owner` says which mount may write to a backing file. `all` holds both kinds.
 
@@ -17,6 +18,7 @@ mod open_file;
 mod open_files;
 mod open_links;
 mod pending_changes;
+mod pushes;
 mod read_permits;
 mod readers;
 mod reopen;

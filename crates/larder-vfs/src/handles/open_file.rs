@@ -41,6 +41,8 @@ pub(crate) struct OpenFile {
     pub(super) held: OnceLock<HeldBytes>,
     /// Whether the inode has followed an edit, so that the held bytes are outdated.
     pub(super) is_edited: AtomicBool,
+    /// Whether the open expected the kernel to have the pages, and no read has shown otherwise.
+    pub(super) relies_on_pages: AtomicBool,
     pub(crate) faults: FaultFilter,
 }
 
@@ -84,6 +86,7 @@ impl OpenFile {
             copy,
             held,
             is_edited,
+            relies_on_pages: AtomicBool::new(false),
             faults,
         }
     }

@@ -100,38 +100,41 @@ impl OpenFiles {
             self.set_held(file, bytes, true);
             return Ok(());
         }
-        let filesystem = Arc::clone(self.filesystem());
-        let stored = Arc::clone(&opening.stored);
-        let permits = Arc::clone(&stored.read_permits);
-        let mut bytes = vec![0; length as usize];
-        // Cached data is served even while all permits wait for the store.
-        if permits.available_permits() == 0
-            && let Poll::Ready(Some(_)) =
-                poll!(Box::pin(filesystem.handles().read_resident(&stored.handle, 0, &mut bytes)))
-        {
-            self.hold(file, bytes.into());
-            return Ok(());
-        }
-        let permit = waiting(Wait::Threads, permits.acquire_owned()).await;
-        let mut read = Box::pin(async move {
-            let _permit = permit;
-            filesystem.read_into(&stored.handle, 0, &mut bytes).await.map(|_| bytes)
-        });
-        // Every later poll may block on a disk.
-        let bytes: Vec<u8> = match poll!(&mut read) {
-            Poll::Ready(bytes) => bytes?,
-            Poll::Pending => {
-                let runtime = self.runtime.clone();
-                let reading = self.runtime.spawn_blocking(move || runtime.block_on(read));
-                waiting(Wait::Store, reading).await.map_err(Error::from_join)??
-            }
-        };
-        let bytes = Bytes::from(bytes);
+        let bytes = self.read_all(opening).await?;
         if self.filesystem().is_writable(&opening.stored.handle.path().mount) {
             self.memory.recent.insert(content, bytes.clone());
         }
         self.hold(file, bytes);
         Ok(())
+    }
+
+    /// Reads all of a short file.
+    pub(super) async fn read_all(&self, opening: &PendingOpen) -> Result<Bytes> {
+        let filesystem = Arc::clone(self.filesystem());
+        let stored = Arc::clone(&opening.stored);
+        let permits = Arc::clone(&stored.read_permits);
+        let mut bytes = vec![0; stored.handle.status().length as usize];
+        // Cached data is served even while all permits wait for the store.
+        if permits.available_permits() == 0
+            && let Poll::Ready(Some(_)) =
+                poll!(Box::pin(filesystem.handles().read_resident(&stored.handle, 0, &mut bytes)))
+        {
+            return Ok(bytes.into());
+        }
+        let permit = waiting(Wait::Threads, permits.acquire_owned()).await;
+        let mut read = Box::pin(async move {
+            let _permit = permit;
+            filesystem.read_into(&stored.handle, 0, &mut bytes).await.map(|_| bytes.into())
+        });
+        // Every later poll may block on a disk.
+        match poll!(&mut read) {
+            Poll::Ready(bytes) => bytes,
+            Poll::Pending => {
+                let runtime = self.runtime.clone();
+                let reading = self.runtime.spawn_blocking(move || runtime.block_on(read));
+                waiting(Wait::Store, reading).await.map_err(Error::from_join)?
+            }
+        }
     }
 
     /// Keeps the content of `file` until it is closed.
@@ -155,6 +158,11 @@ impl OpenFiles {
 impl OpenFile {
     pub(crate) fn has_reserve(&self) -> bool {
         self.held.get().is_some_and(|it| it.is_reserve)
+    }
+
+    /// Returns the content, if the open has read it.
+    pub(super) fn bytes_just_read(&self) -> Option<Bytes> {
+        self.held.get().filter(|it| !it.is_reserve).map(|it| it.bytes.clone())
     }
 
     /// Returns a range of the file if its content is held, and whether the kernel has now cached

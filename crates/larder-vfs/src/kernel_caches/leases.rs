@@ -46,7 +46,12 @@ struct NameLease {
     applied: Duration,
     /// When the kernel has certainly stopped using the name.
     expiry: Duration,
-    /// The threads that have looked the name up since, or were made to.
+    /// When it was revoked, or else zero.
+    revoked: Duration,
+    /// The threads that have looked the name up in this state, or were made to.
+    ///
+    /// The kernel may apply an earlier reply with the lease after the reply that denied it to such
+    /// a thread, and then caches the name for that thread too. So a revocation empties the list.
     informed: Vec<u32>,
 }
 
@@ -74,14 +79,13 @@ impl NameLeases {
         if began < quiet_until.unwrap_or_default().max(self.all_quiet_until) {
             return false;
         }
-        let state = LeaseState::Valid(name);
         let applied = term.start + REPLY_MARGIN;
         let expiry = (term.end + REPLY_MARGIN).max(self.remove(inode).unwrap_or_default());
         if let Some(other) = self.by_name.get(&name).copied() {
-            self.revoke_inode(other);
+            self.revoke_inode(other, term.start);
         }
         self.by_name.insert(name, inode);
-        self.by_inode.insert(inode, NameLease { state, applied, expiry, informed: Vec::new() });
+        self.by_inode.insert(inode, NameLease::new(LeaseState::Valid(name), applied, expiry));
         true
     }
 
@@ -96,18 +100,18 @@ impl NameLeases {
 
     /// Assumes that the kernel has cached a name of `inode` until `end`.
     pub(super) fn inherit(&mut self, inode: u64, end: Duration) {
-        let state = LeaseState::Inherited;
-        let applied = Duration::ZERO;
-        let expiry = end + REPLY_MARGIN;
-        self.by_inode.insert(inode, NameLease { state, applied, expiry, informed: Vec::new() });
+        let lease = NameLease::new(LeaseState::Inherited, Duration::ZERO, end + REPLY_MARGIN);
+        self.by_inode.insert(inode, lease);
     }
 
     /// Records a lookup whose reply makes the kernel stop caching the name.
-    pub(super) fn deny(&mut self, inode: u64, thread: u32, now: Duration) {
-        self.inform(inode, thread);
-
-        if let Some(lease) = self.by_inode.get_mut(&inode).filter(|it| it.applied <= now) {
-            lease.expiry = lease.expiry.min(now + REPLY_MARGIN);
+    pub(super) fn deny(&mut self, inode: u64, thread: u32, lookup: Range<Duration>) {
+        let Some(lease) = self.by_inode.get_mut(&inode) else { return };
+        if lease.applied <= lookup.end {
+            lease.expiry = lease.expiry.min(lookup.end + REPLY_MARGIN);
+        }
+        if lease.revoked <= lookup.start {
+            self.inform(inode, thread);
         }
     }
 
@@ -146,7 +150,7 @@ impl NameLeases {
             self.quiet_until.insert(name % CHANGE_SLOTS, now + QUIET_TIME);
             revoked.extend(self.by_name.get(&name).copied());
         }
-        revoked.retain(|inode| self.revoke_inode(*inode) > Some(now));
+        revoked.retain(|inode| self.revoke_inode(*inode, now) > Some(now));
         revoked
     }
 
@@ -154,21 +158,25 @@ impl NameLeases {
     pub(super) fn revoke_all(&mut self, now: Duration) -> Vec<u64> {
         self.all_quiet_until = now + QUIET_TIME;
         let inodes = std::mem::take(&mut self.by_name).into_values();
-        inodes.filter(|inode| self.revoke_inode(*inode) > Some(now)).collect()
+        inodes.filter(|inode| self.revoke_inode(*inode, now) > Some(now)).collect()
     }
 
     /// Removes the lease of `inode`, and returns its expiry.
     pub(super) fn remove(&mut self, inode: u64) -> Option<Duration> {
-        let expiry = self.revoke_inode(inode)?;
-        self.by_inode.remove(&inode);
-        Some(expiry)
+        let lease = self.by_inode.remove(&inode)?;
+        if let LeaseState::Valid(name) = lease.state {
+            self.by_name.remove(&name);
+        }
+        Some(lease.expiry)
     }
 
     /// Returns the expiry of the lease, if there is one.
-    fn revoke_inode(&mut self, inode: u64) -> Option<Duration> {
+    fn revoke_inode(&mut self, inode: u64, now: Duration) -> Option<Duration> {
         let lease = self.by_inode.get_mut(&inode)?;
         if let LeaseState::Valid(name) = std::mem::replace(&mut lease.state, LeaseState::Revoked) {
             self.by_name.remove(&name);
+            lease.revoked = now;
+            lease.informed.clear();
         }
         Some(lease.expiry)
     }
@@ -183,6 +191,10 @@ impl NameLeases {
 }
 
 impl NameLease {
+    fn new(state: LeaseState, applied: Duration, expiry: Duration) -> Self {
+        Self { state, applied, expiry, revoked: Duration::ZERO, informed: Vec::new() }
+    }
+
     fn is_valid(&self) -> bool {
         matches!(self.state, LeaseState::Valid(_))
     }
@@ -218,11 +230,22 @@ mod tests {
         assert_eq!(leases.remaining(2, at(10)), Some(at(50)));
         assert_eq!(leases.revoke(&path("d/a/b"), at(10)), [2]);
         assert!(leases.is_revoked(2, at(60)) && leases.remaining(2, at(10)).is_none());
-        leases.deny(2, 7, at(20));
+        leases.deny(2, 7, at(20)..at(20));
         assert_eq!(
             [7, 8].map(|it| leases.used_by(2, it, at(20))),
             [None, Some(LeaseState::Revoked)]
         );
         assert!(!leases.is_revoked(2, at(22)));
+    }
+
+    #[test]
+    fn a_lookup_that_began_before_a_revocation_does_not_exempt_its_thread() {
+        let mut leases = NameLeases::default();
+        assert!(leases.grant(2, &path("a"), at(0), at(0)..at(60)));
+        leases.deny(2, 7, at(0)..at(0));
+        assert_eq!(leases.revoke(&path("a"), at(10)), [2]);
+        assert_eq!(leases.used_by(2, 7, at(10)), Some(LeaseState::Revoked));
+        leases.deny(2, 8, at(9)..at(11));
+        assert_eq!(leases.used_by(2, 8, at(11)), Some(LeaseState::Revoked));
     }
 }

@@ -60,7 +60,7 @@ impl KernelCaches {
         {
             return entry;
         }
-        self.name_leases.lock().deny(number, request.thread, now);
+        self.name_leases.lock().deny(number, request.thread, began..now);
         Entry { stat: self.uncached_if_revoked(entry.stat), ttl: Duration::ZERO }
     }
 

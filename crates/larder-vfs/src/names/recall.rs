@@ -62,9 +62,22 @@ impl Names {
         }
     }
 
-    /// Waits for the queued removal or creation of a name that is about to be used.
+    /// Waits for the queued change of a name that is about to be used.
     pub(crate) async fn wait_for_name(&self, path: &Path) -> Result<()> {
         self.drafts_of(path)?.staging.wait_for_names(UploadScope::Name(path)).await
+    }
+
+    /// Returns whether an update of the metadata of `file` is queued, or is being sent.
+    pub(crate) fn is_update_queued(&self, file: &Path) -> bool {
+        self.drafts.as_ref().is_some_and(|it| it.staging.updated_status(file).is_some())
+    }
+
+    /// Waits for the queued update of a file's metadata, which may give it another version.
+    pub(crate) async fn wait_for_update(&self, file: &Path) -> Result<()> {
+        match &self.drafts {
+            Some(drafts) => drafts.staging.wait_for_update(file).await,
+            None => Ok(()),
+        }
     }
 
     /// Returns whether the marker of `directory` is queued, so that the store has nothing in it.

@@ -40,7 +40,7 @@ impl ChangeQueue {
     /// Waits for the turn of a change that the caller sends itself, and that may remove data from
     /// the store or point a reader to other files.
     pub(crate) async fn wait_in_line(&self, path: &Path) -> Result<()> {
-        self.names.drafts_of(path)?.staging.wait_in_line(&path.mount, Order::AfterUploads).await
+        self.names.drafts_of(path)?.staging.wait_in_line(&path.mount, Order::AfterAll).await
     }
 
     /// Takes the operation lock of a draft that is about to be renamed or removed. Unless the
@@ -53,7 +53,7 @@ impl ChangeQueue {
         let lock = draft.operation_lock.lock().await;
         let path = draft.path();
         let staging = &self.names.drafts_of(&path)?.staging;
-        if !staging.must_wait(&path.mount, Order::AfterUploads) || is_local() {
+        if !staging.must_wait(&path.mount, Order::AfterAll) || is_local() {
             return Ok(lock);
         }
         drop(lock);

@@ -2,13 +2,14 @@
 //! Enters new files and directories. A call that will not wait for the store does not ask it
 //! whether the name is unused either: the cached lookup and the upload's precondition decide that.
 
-use larder_client::QueuePermit;
+use larder_client::{QueuePermit, UploadScope};
 use larder_core::{ErrorKind, Ownership, Path, Result};
-use larder_staging::{Creation, NameChange};
+use larder_staging::{Creation, NameChange, is_marker};
 
 use super::admission::ChangeQueue;
 use crate::{
     coordinator::Change,
+    inodes::Inode,
     names::EntryLocation,
     request::{current_caller, current_grant},
 };
@@ -31,6 +32,23 @@ impl ChangeQueue {
     pub(crate) async fn saves_lock_file(&self, file: &Path) -> bool {
         let is_delayed = self.coordinator.may_delay_saves() && self.writes_back(file).await;
         !is_delayed && !self.names.needs_placeholder(file)
+    }
+
+    /// Waits for the turn of a hard link to `source`. The link is a copy, so it has the place of
+    /// any new file: after the directories above it, and after all changes only if it is a marker.
+    pub(crate) async fn wait_to_link(&self, source: &Inode, file: &Path) -> Result<()> {
+        let length = match source {
+            Inode::File(path, status) => {
+                self.names.wait_for_update(path).await?;
+                status.length
+            }
+            Inode::Draft(draft) => draft.stat().length,
+            Inode::Root | Inode::Directory(_) => 0,
+        };
+        if is_marker(file.key.as_str(), length) {
+            return self.wait_in_line(file).await;
+        }
+        self.names.drafts_of(file)?.staging.wait_for_names(UploadScope::Parents(file)).await
     }
 
     /// Creates a directory by its marker. The caller has claimed its name.

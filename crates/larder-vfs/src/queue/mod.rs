@@ -9,12 +9,14 @@
 //! | `saves` | saves and renames of drafts |
 //! | `creations` | new files and directories |
 //! | `removals` | removals of files and directories |
+//! | `updates` | new owners, permissions and times of stored files and directories |
 
 mod admission;
 mod creations;
 mod policy;
 mod removals;
 mod saves;
+mod updates;
 
 pub(crate) use admission::ChangeQueue;
 pub use policy::WriteBackPolicy;

@@ -49,6 +49,7 @@ impl Renames {
                 (_, None) => None,
             };
             move_draft(drafts, &draft, &current_grant(), rename, stored)?;
+            journal.add_moved(&draft);
         }
         self.detach_replaced(rename);
         self.rebind_all(rename, copied);
@@ -68,6 +69,8 @@ impl Renames {
         for draft in &below {
             rename.new_path(&draft.path())?;
             locks.push(draft.operation_lock.lock().await);
+            // No journal has the new path, so refuse while the disk can't record it.
+            draft.record_metadata()?;
         }
         renaming.await?;
         for draft in &below {

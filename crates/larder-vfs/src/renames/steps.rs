@@ -242,8 +242,9 @@ impl Renames {
         }
     }
 
-    /// Has other mounts save both files, and those that a marker at `to` would stand for.
+    /// Has all mounts save both files, and those that a marker at `to` would stand for.
     async fn recall(&self, from: &Path, to: &Path) -> Result<()> {
+        self.names.wait_for_update(from).await?;
         self.versions.recall_for_rename(from, to).await?;
         if has_marker_name(to.key.as_str()) {
             self.names.recall_for_marker(to, 0).await?;

@@ -197,6 +197,12 @@ fn resolve_queued(location: &EntryLocation<'_>) -> Option<Result<ResolvedEntry>>
     if !drafts.staging.has_queued_names() {
         return None;
     }
+    if let Some(status) = drafts.staging.updated_status(file) {
+        return Some(Ok(ResolvedEntry {
+            inode: Inode::File(file.clone(), status),
+            ttl: Duration::ZERO,
+        }));
+    }
     let directory = location.as_directory().ok()?;
     if drafts.staging.is_directory_queued(&directory) {
         return Some(Ok(ResolvedEntry { inode: Inode::Directory(directory), ttl: Duration::ZERO }));

@@ -24,7 +24,13 @@
 //!
 //! Startup and `larder doctor` warn of both setups (`larder-fuse/src/process_access.rs`).
 
-use std::{io, iter::once_with, mem::replace, pin::pin, sync::Arc};
+use std::{
+    io,
+    iter::once_with,
+    mem::replace,
+    pin::pin,
+    sync::{Arc, atomic::AtomicU32},
+};
 
 use larder_client::{
     Caller,
@@ -140,7 +146,9 @@ impl SavePipeline {
             handle.is_opened_by(closer) && !replace(&mut *handle.has_opener_closed.lock(), true);
         let inspected = Arc::clone(handle);
         let device = self.context.device.clone();
-        match inspect(self.context.clock(), move || inspected.is_held(closer, &device)).await {
+        let last_found = Arc::clone(&self.last_descriptor);
+        let is_held = move || inspected.is_held(closer, &device, &last_found);
+        match inspect(self.context.clock(), is_held).await {
             Ok(is_held) => Ok(is_held),
             // Uploading any other file too early destroys nothing.
             Err(_) if !handle.draft.is_rewrite() => Ok(false),
@@ -196,11 +204,17 @@ impl DraftHandle {
     /// Returns whether a process that may still write has the file open. A close is often not the
     /// last one: a shell closes duplicated descriptors, a child closes inherited ones while its
     /// parent writes, and a parent closes the one it opened for its child. Blocks.
-    fn is_held(&self, closer: ProcessTask, device: &str) -> io::Result<bool> {
+    fn is_held(
+        &self,
+        closer: ProcessTask,
+        device: &str,
+        last_found: &AtomicU32,
+    ) -> io::Result<bool> {
         let path = self.draft.path();
         let inode = self.draft.number;
         let name = path.key.as_str().rsplit('/').next().unwrap_or_default();
-        let by_opener = self.opener.has_descriptor(name, inode, device);
+        let has_descriptor = |it: &ProcessTask| it.has_descriptor(name, inode, device, last_found);
+        let by_opener = has_descriptor(&self.opener);
         if matches!(by_opener, Ok(true)) || !self.draft.is_rewrite() {
             return by_opener;
         }
@@ -216,7 +230,7 @@ impl DraftHandle {
             others.extend(closer.children()?);
         }
         others.retain(|other| *other != self.opener);
-        let by_others = others.iter().map(|other| other.has_descriptor(name, inode, device));
+        let by_others = others.iter().map(has_descriptor);
         // The opener's mapping counts only if no pages have been written back yet. A flush writes
         // back dirty mapped pages first, so in that case the writes through the mapping are still
         // to come. A backing file is never written back, so its mapping counts while it is unused.

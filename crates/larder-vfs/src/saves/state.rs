@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The parts that a save uses. What is unsaved is recorded in each draft.
 
-use std::{fmt::Debug, sync::Arc};
+use std::{
+    fmt::Debug,
+    sync::{Arc, atomic::AtomicU32},
+};
 
 use super::batching::RsyncFiles;
 use crate::{
@@ -23,6 +26,8 @@ pub(crate) struct SavePipeline {
     pub(super) locks: Arc<FileLocks>,
     pub(super) queue: Arc<ChangeQueue>,
     pub(super) rsync_files: RsyncFiles,
+    /// The number of the descriptor that a close has last found open in another process.
+    pub(super) last_descriptor: Arc<AtomicU32>,
 }
 
 impl SavePipeline {
@@ -45,6 +50,7 @@ impl SavePipeline {
             locks: Arc::clone(locks),
             queue: Arc::clone(queue),
             rsync_files: RsyncFiles::default(),
+            last_descriptor: Arc::default(),
         })
     }
 }

@@ -45,6 +45,7 @@ impl SavePipeline {
         let Some((drafts, path)) = self.names.drafts.as_ref().zip(inode.file_path()) else {
             return Ok(());
         };
+        drafts.staging.wait_for_update(&path).await?;
         drafts.staging.report_losses(&path)
     }
 }

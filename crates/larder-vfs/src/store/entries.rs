@@ -4,10 +4,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream};
+use futures::future::join_all;
 use larder_client::{Caller, DirectoryPage, Node, message::StatRequest, write::Precondition};
 use larder_core::{
-    Key, Path, Result, StoreKind,
+    FileStatus, Key, Path, Result, StoreKind,
     link::{EntryOperation, SymlinkEntry},
     listing::ListStart,
     tree::{Symlinks, TreeRequest},
@@ -21,10 +21,10 @@ use crate::{
 
 /// Maximum size of an object that is checked for being a symlink during a listing. Programs trust
 /// the file types in a listing, but object stores do not report types, so each small object is
-/// checked individually. A larger symlink is listed as a file, but `stat` reports it as a link.
+/// checked, or gets no type. A larger symlink is listed as a file, but `stat` reports it as a link.
 pub(crate) const LISTED_TARGET_MAX: u64 = 255;
-/// Concurrency and overall timeout of the symlink checks for one page.
-const CONCURRENCY: usize = 64;
+/// The maximum number of such checks for one page, and their overall timeout.
+const DETECTIONS_MAX: usize = 64;
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Namespace {
@@ -81,35 +81,41 @@ impl Namespace {
         Ok(named.collect())
     }
 
-    /// Returns `page` with the objects that represent symlinks or special files marked as such.
-    pub(crate) async fn detect_symlinks(
-        &self,
-        directory: &Path,
-        mut page: DirectoryPage,
-    ) -> DirectoryPage {
+    /// Marks the objects in `page` that represent symlinks or special files, and returns whether it
+    /// has found them all. That is tried only if it takes one round trip. Otherwise the programs
+    /// that need a type ask for it, and one that only lists names costs no request for each.
+    pub(crate) async fn detect_types(&self, directory: &Path, page: &mut DirectoryPage) -> bool {
         if !self.is_object_store(directory) {
-            return page;
+            return true;
         }
-        let filesystem = &self.filesystem;
-        let larder = &Caller::larder();
-        // A read-only mount is there to be read, and a GET of so few bytes costs what a HEAD does.
-        let expects_read = !self.is_writable(directory);
-        let detection =
-            stream::iter(&mut page.entries).for_each_concurrent(CONCURRENCY, |entry| async move {
-                if let Node::File(status) = &mut entry.node
-                    && status.length <= LISTED_TARGET_MAX
-                    && let Ok(path) = child_path(directory, &entry.name)
-                    && let request = StatRequest::with_user_metadata(path)
-                    && let Ok(reply) =
-                        filesystem.stat(larder, StatRequest { expects_read, ..request }).await
-                    && InodeKind::of(&reply.status) != InodeKind::File
-                {
+        let files = page.entries.iter_mut().filter_map(|entry| match &mut entry.node {
+            Node::File(status) if may_hide_type(status) => Some((&entry.name, status)),
+            _ => None,
+        });
+        let files = Vec::from_iter(files);
+        if files.len() > DETECTIONS_MAX {
+            return false;
+        }
+        let detections = files.into_iter().map(|(name, status)| async move {
+            let Ok(path) = child_path(directory, name) else { return true };
+            let request = self.metadata_request(path, status);
+            match self.filesystem.stat(&Caller::larder(), request).await {
+                Ok(reply) if InodeKind::of(&reply.status) != InodeKind::File => {
                     *status = reply.status;
+                    true
                 }
-            });
-        // On timeout, return the names anyway, without exact types.
-        let _ = tokio::time::timeout(DETECTION_TIMEOUT, detection).await;
-        page
+                reply => !reply.is_err_and(|error| error.is_transient()),
+            }
+        });
+        let detected = tokio::time::timeout(DETECTION_TIMEOUT, join_all(detections)).await;
+        detected.is_ok_and(|it| !it.contains(&false))
+    }
+
+    /// Returns the request for the metadata that the `listed` status of a file lacks.
+    pub(crate) fn metadata_request(&self, path: Path, listed: &FileStatus) -> StatRequest {
+        // A read-only mount is there to be read, and a GET of so few bytes costs what a HEAD does.
+        let expects_read = listed.length <= LISTED_TARGET_MAX && !self.is_writable(&path);
+        StatRequest { expects_read, ..StatRequest::with_user_metadata(path) }
     }
 
     /// Returns whether there is a native symlink below `directory`. Also returns `true` if part of
@@ -144,6 +150,11 @@ impl Namespace {
         let call = EntryOperation::Rename { from: bare(from)?, replaces: only_if.is_none() };
         self.entry_operation(&Path::new(to.mount.clone(), bare(to)?), call).await
     }
+}
+
+/// Returns whether a listed object may be a symlink or a special file, although it shows as a file.
+pub(crate) fn may_hide_type(status: &FileStatus) -> bool {
+    status.length <= LISTED_TARGET_MAX && InodeKind::of(status) == InodeKind::File
 }
 
 /// Takes a lasting error for the absence of links. The store has none, or the request for the name

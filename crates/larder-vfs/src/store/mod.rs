@@ -18,7 +18,7 @@ mod write_permissions;
 mod write_probe;
 
 pub(crate) use content_types::RecentContentTypes;
-pub(crate) use entries::LISTED_TARGET_MAX;
+pub(crate) use entries::{LISTED_TARGET_MAX, may_hide_type};
 pub(crate) use namespace::{Namespace, NamespaceSettings, ResolvedEntry};
 pub(crate) use prefetch::MetadataPrefetcher;
 pub(crate) use small_objects::put_small;

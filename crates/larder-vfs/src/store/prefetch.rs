@@ -9,7 +9,7 @@ use std::{pin::pin, sync::Arc};
 use futures::{StreamExt, poll, stream};
 use larder_client::{
     Caller, DirectoryPage, Filesystem, Node, directory,
-    message::{CacheOutcome, ListRequest, ListStart, StatReply, StatRequest},
+    message::{CacheOutcome, ListRequest, ListStart, StatReply},
 };
 use larder_core::{Error, Freshness, Key, Path, Predictor, Result};
 use parking_lot::Mutex;
@@ -144,13 +144,13 @@ impl MetadataPrefetcher {
             let last = last.map_or("", |last| &last[directory.key.as_str().len()..]);
             this.scan_detector.record_prefetch(&directory, last);
             let Ok(reply) = listed else { return };
-            let paths = reply.page.entries.iter().map(|entry| entry.key.clone());
-            let stats = paths.map(|key| {
-                let path = Path::new(directory.mount.clone(), key);
+            let stats = reply.page.entries.iter().map(|entry| {
+                let path = Path::new(directory.mount.clone(), entry.key.clone());
                 if this.scan_detector.record_unread(&path) {
                     filesystem.metrics().prefetch.record_fetch(Predictor::Metadata, ENTRY_BYTES);
                 }
-                filesystem.stat(&larder, StatRequest::with_user_metadata(path))
+                filesystem
+                    .stat(&larder, this.directories.namespace.metadata_request(path, &entry.status))
             });
             let stats: Vec<_> = stats.collect();
             stream::iter(stats).buffer_unordered(CONCURRENCY).for_each(|_| async {}).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_client::Caller;
 use larder_core::{Error, FileStatus, Path, Result, TaskKind, identity};
-use larder_staging::{Lineage, Succession, has_same_content};
+use larder_staging::{Lineage, Succession, UpdateListener, has_same_content};
 
 use super::state::Versions;
 use crate::{
@@ -13,6 +13,16 @@ use crate::{
     inodes::{Inode, InodeKind},
     refusal::{Refusal, stranded},
 };
+
+impl UpdateListener for Versions {
+    fn on_update_ended(&self, path: &Path, seen: &FileStatus, now: FileStatus) {
+        let seen = Inode::File(path.clone(), seen.clone());
+        let number = self.names.inodes.number(&seen);
+        self.names.inodes.rebind_if(number, Inode::File(path.clone(), now), |it| it.is_same(&seen));
+        // An update that was given up has told the kernel of no change.
+        self.caches.kernel.expire_attributes(number);
+    }
+}
 
 impl Versions {
     pub(super) async fn advance(

@@ -56,6 +56,7 @@ impl Versions {
             }
             self.names.write_probe.check(path).await?;
             let start = self.handles.files.changes.settled(path).await;
+            self.names.wait_for_update(path).await?;
             let (mut status, handle) = self.namespace.open_current(path).await?;
             Box::pin(self.namespace.complete_attributes(path, &mut status)).await?;
             self.follow_name(path, &status).await;

@@ -155,6 +155,10 @@ impl Versions {
             if base.as_ref().and_then(PeerDraftId::of).is_some() {
                 return Box::pin(self.follow_view(number, least)).await;
             }
+            // The store lacks what the inode has, and the update's permit keeps other nodes out.
+            if self.names.is_update_queued(&path) {
+                return Ok(true);
+            }
             let version = |it: &Option<FileStatus>| it.as_ref().map(|it| it.version.clone());
             // A new file has no edits, and asking for it would cost a request.
             if (base.is_none() && least >= Succession::Edited)
@@ -314,7 +318,7 @@ impl Versions {
     /// Raises the kernel's length of an inode to that of its file. Drop its pages first. Blocks.
     fn raise_kernel_length(&self, number: u64, handle: u64) {
         if let Some((offset, byte)) = self.handles.last_byte(number, handle) {
-            self.caches.kernel.store_byte(number, offset, byte);
+            self.caches.kernel.store(number, offset, &[byte]);
             self.caches.kernel.drop_pages(number);
         }
     }

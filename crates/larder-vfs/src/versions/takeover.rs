@@ -8,12 +8,13 @@
 
 use std::{fs::File, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
-use larder_client::FileHandle;
+use larder_client::{Caller, FileHandle};
 use larder_core::{Path, Result, unblock};
 
 use super::state::Versions;
 use crate::{
     handles::{BackingOwner, TakenFile},
+    inodes::Inode,
     process::Mappings,
     refusal::busy,
     request::Request,
@@ -50,6 +51,22 @@ impl Versions {
         // A frozen file that another node edits is stranded, which its readers are told.
         let may_freeze = !is_writable || self.namespace.is_immutable(path);
         (can_take_over && owner.claim(file)) || (may_freeze && BackingOwner::freeze(file))
+    }
+
+    /// Holds the backing files of a previous process. Otherwise the cache would drop one as soon as
+    /// another node edits the file, and its readers could not follow.
+    pub(crate) async fn hold_adopted_backings(self: Arc<Self>) {
+        let filesystem = &self.namespace.filesystem;
+        let modes = &self.handles.files.io_modes;
+        for number in modes.passthrough_inodes() {
+            if let Some(Inode::File(path, status)) = self.names.inodes.get(number).as_deref()
+                && let Ok(handle) = filesystem.reopen(&Caller::larder(), path, status.clone())
+                && let Some(local) = filesystem.unverified_local_file(&handle).await
+                && let Some(backing) = modes.backing(number)
+            {
+                backing.attach(local);
+            }
+        }
     }
 
     /// Takes the backing file of the inode `number` from the cache, if a program uses it.
@@ -99,9 +116,9 @@ impl Versions {
     async fn take_from_cache(&self, number: u64, handle: &FileHandle) -> Option<TakenFile> {
         let filesystem = &self.namespace.filesystem;
         let modes = &self.handles.files.io_modes;
-        let file = match modes.backing(number).and_then(|it| it.file.clone()) {
+        let file = match modes.backing(number).and_then(|it| it.file.get().cloned()) {
             Some(file) => file,
-            None => filesystem.unverified_local_file(handle).await?,
+            None => filesystem.unverified_local_file(handle).await?.file,
         };
         let staging = Arc::clone(&self.names.drafts.as_ref()?.staging);
         let owner = BackingOwner::new(&staging, &handle.path().mount);

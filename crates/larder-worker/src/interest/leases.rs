@@ -125,7 +125,11 @@ mod tests {
             prices: None,
         };
         let storage = MountedStore::bare(Arc::new(MemoryStore::new("lake", Clock::system())));
-        let mounts = WorkerMounts::new(vec![OpenedMount { record, storage }], &Metrics::new());
+        let mounts = WorkerMounts::new(
+            vec![OpenedMount { record, storage }],
+            &Metrics::new(),
+            larder_core::Clock::system(),
+        );
         mounts.all().next().unwrap()
     }
 

@@ -1,11 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Applies a change that was made through Larder to this node's cached metadata and listings.
 
-use larder_core::{FileStatus, Path, Timestamp, UnixMillis, Version};
+use std::sync::atomic::Ordering;
+
+use larder_core::{
+    FileStatus, Key, Path, StoreKind, Timestamp, UnixMillis, Version, path::directories,
+};
 use larder_meta::{MetadataEntry, PathState};
+use larder_protocol::wire::message::{ListEntry, ListRequest, ListStart};
 
 use super::{answers::agree, invalidator::Invalidator};
-use crate::{interest::Need, mount::Mount};
+use crate::{
+    interest::Need,
+    listing_cache::{CachedListing, ListKey},
+    mount::Mount,
+};
 
 /// The state of a file after a change.
 #[derive(Debug, Clone)]
@@ -39,7 +48,11 @@ impl Invalidator {
         {
             mount.history.timeline.record_empty(path.key.as_str(), received);
         }
+        let first_listing = known.and_then(|(it, _)| self.first_listing(mount, path, it.status()?));
         let has_conflict = self.listings.apply_change(path, known);
+        if let Some((key, listed)) = first_listing.filter(|_| !has_conflict) {
+            self.listings.insert(key, listed);
+        }
         let entry = match now {
             NewFileState::Known(PathState::Present(status), sent) => {
                 let need = Need::written_file(mount, &path.key);
@@ -71,6 +84,29 @@ impl Invalidator {
             }
             None => self.metadata.invalidate_metadata(path),
         }
+    }
+
+    /// Returns the listing of a directory whose `marker` has just been written, if it is known to
+    /// be new, and this node is told of the changes in it.
+    fn first_listing(
+        &self,
+        mount: &Mount,
+        marker: &Path,
+        status: &FileStatus,
+    ) -> Option<(ListKey, CachedListing)> {
+        let name = marker.key.as_str().strip_suffix('/');
+        let name = name.filter(|_| mount.record.kind == StoreKind::Objects)?;
+        let parent = Path::new(marker.mount.clone(), Key::new(directories(name).next()?).ok()?);
+        let generation = mount.history.generation.load(Ordering::SeqCst);
+        let [parent, own] = [&parent, marker].map(|directory| ListKey {
+            generation,
+            request: ListRequest::for_directory(directory, ListStart::Beginning),
+        });
+        let status = FileStatus { attributes: None, ..status.clone() };
+        let entry = ListEntry { key: marker.key.clone(), status, storage_class: None };
+        let listed = self.listings.of_new_directory(&parent, &own, entry)?;
+        let needs = Need::page(mount, &own.request, &listed.page);
+        needs.iter().all(|it| self.interests.covers(*it, listed.sent)).then_some((own, listed))
     }
 }
 

@@ -2,10 +2,12 @@
 //! In-memory state of directory listings. This module does no I/O.
 //!
 //! - `page` is one listing page, and `pages` caches them.
+//! - `derived` tells what a change does to one page from the pages above and below it.
 //! - `flat` compares the page of a directory with a flat listing that includes it.
 //! - `page_ends` remembers how flat listings were divided into pages.
 //! - `served` tracks the file versions that cached pages have shown to query planners.
 
+mod derived;
 mod flat;
 mod page;
 mod page_ends;

@@ -7,6 +7,10 @@ use larder_core::{FileStatus, Key, Timestamp};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest};
 
+/// The page of a directory may outgrow its request by its size divided by this. Otherwise each new
+/// file in a large directory would cost a listing. The client cuts the page short for others.
+const GROWTH_DIVISOR: usize = 4;
+
 /// A listing page and the times at which it was requested and received.
 #[derive(Debug, Clone)]
 pub(crate) struct CachedListing {
@@ -101,8 +105,7 @@ impl CachedListing {
             | (ListingLookup::InPrefix(_), PathState::Present(_)) => {
                 return Some(self.clone());
             }
-            // The removed file may have been the last one under this common prefix, so the page
-            // cannot be updated in place.
+            // The removed file may have been the last one under this common prefix (`derived`).
             (ListingLookup::InPrefix(_), PathState::Absent) => return None,
             (_, PathState::Present(_)) if self.lacks_directory(request, name) => {
                 return self.with_directory(request, name);
@@ -125,10 +128,16 @@ impl CachedListing {
             }
             (Err(_), PathState::Absent) => {}
         }
+        self.with_page(request, page)
+    }
+
+    /// Returns a copy with the updated `page`, unless that is too long, or is empty but has a
+    /// continuation: clients continue from a page's last name.
+    pub(super) fn with_page(&self, request: &ListRequest, page: ListPage) -> Option<Self> {
         let names = page.entries.len() + page.prefixes.len();
-        // Discard the updated page if it is empty but has a continuation, or is too long: clients
-        // continue from a page's last name and expect no more entries than they requested.
-        let is_valid = (names > 0 || page.next.is_none()) && names <= request.max as usize;
+        let max = request.max as usize;
+        let names_max = if request.delimiter.is_some() { max + max / GROWTH_DIVISOR } else { max };
+        let is_valid = (names > 0 || page.next.is_none()) && names <= names_max;
         is_valid.then(|| Self { page: Arc::new(page), ..self.clone() })
     }
 
@@ -136,14 +145,13 @@ impl CachedListing {
     /// full, or has a file of that name, which only a new listing shows to be hidden.
     fn with_directory(&self, request: &ListRequest, marker: &str) -> Option<Self> {
         let file = marker.strip_suffix('/').filter(|it| it.len() > request.prefix.len())?;
-        let names = self.page.entries.len() + self.page.prefixes.len();
-        if self.lookup(request, file) != ListingLookup::Absent || names >= request.max as usize {
+        if self.lookup(request, file) != ListingLookup::Absent {
             return None;
         }
         let mut page = ListPage::clone(&self.page);
         let position = page.prefixes.partition_point(|it| it.as_str() < marker);
         page.prefixes.insert(position, marker.to_owned());
-        Some(Self { page: Arc::new(page), ..self.clone() })
+        self.with_page(request, page)
     }
 
     pub(super) fn conflicts_with(

@@ -20,7 +20,10 @@ use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest, ListStart
 use parking_lot::Mutex;
 use quick_cache::{Weighter, sync::Cache};
 
-use super::page::{CachedListing, ListingCoverage, ListingLookup};
+use super::{
+    derived::{self, NestedPages},
+    page::{CachedListing, ListingCoverage, ListingLookup},
+};
 
 /// Maximum total number of keys and prefixes in all cached pages.
 const CACHED_ENTRIES_MAX: u64 = 200_000;
@@ -258,6 +261,7 @@ impl ListingCache {
     pub(crate) fn apply_change(&self, path: &Path, known: Option<(&PathState, Timestamp)>) -> bool {
         let name = path.key.as_str();
         let mut has_conflict = false;
+        let mut nested = NestedPages::default();
         self.update_pages(path, |request, listed| {
             let conflicts = known.is_some_and(|(state, sent)| {
                 listed.received > sent && listed.conflicts_with(request, name, state.status())
@@ -267,7 +271,7 @@ impl ListingCache {
                 return None;
             }
             let known = known.filter(|_| !conflicts);
-            let updated = known.and_then(|(state, _)| listed.with_update(request, name, state));
+            let updated = known.and_then(|(state, _)| nested.update(&listed, request, name, state));
             updated.or(Some(CachedListing { is_current: false, ..listed }))
         });
         has_conflict
@@ -286,7 +290,20 @@ impl ListingCache {
         latest
     }
 
-    /// Replaces each page whose prefix `path` starts with by the result of `update`, if any.
+    /// Returns the listing of a directory that has only its new `marker`, if the current listing of
+    /// its `parent` lacks it, and no cached page of its own may be newer than that.
+    pub(crate) fn of_new_directory(
+        &self,
+        parent: &ListKey,
+        own: &ListKey,
+        marker: ListEntry,
+    ) -> Option<CachedListing> {
+        let listed = derived::new_directory(&self.get(parent)?, &parent.request, marker)?;
+        self.pages.peek(own).is_none_or(|it| it.received <= listed.sent).then_some(listed)
+    }
+
+    /// Replaces each page whose prefix `path` starts with by the result of `update`, if any. The
+    /// longest prefix comes first.
     fn update_pages(
         &self,
         path: &Path,

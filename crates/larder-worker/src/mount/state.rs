@@ -11,8 +11,8 @@ use std::{
 };
 
 use larder_core::{
-    ContentId, ErrorKind, FileContent, FileId, FileStatus, Freshness, Key, Metrics, Result,
-    StoreKind, Timestamp, Version,
+    Clock, ContentId, ErrorKind, FileContent, FileId, FileStatus, Freshness, Key, Metrics, Result,
+    StoreKind, Timestamp, UnixMillis, Version,
     metric::{ReadLabels, SourceLabels},
 };
 use larder_protocol::{
@@ -70,7 +70,15 @@ pub(crate) struct Mount {
     pub(crate) unresponsive_peers: UnresponsivePeers,
     pub(super) freshness_rules: Arc<FreshnessRules>,
     pub(crate) outage: Outage,
-    last_error: Mutex<Option<String>>,
+    clock: Clock,
+    failure: Mutex<Option<StoreFailure>>,
+}
+
+/// The requests that have failed since the store last answered one.
+#[derive(Debug, Clone)]
+pub(crate) struct StoreFailure {
+    pub(crate) since: UnixMillis,
+    pub(crate) last_error: String,
 }
 
 /// The events that outdate cached state, for as long as a name refers to one store location.
@@ -188,6 +196,7 @@ impl Mount {
         streams: Arc<StreamController>,
         freshness_rules: Arc<FreshnessRules>,
         metrics: &Metrics,
+        clock: Clock,
     ) -> Self {
         let OpenedMount { record, storage } = store;
         let counters = MountCounters::new(metrics, record.name.as_str());
@@ -205,7 +214,8 @@ impl Mount {
             unresponsive_peers: UnresponsivePeers::default(),
             freshness_rules,
             outage: Outage::default(),
-            last_error: Mutex::default(),
+            clock,
+            failure: Mutex::default(),
         }
     }
 
@@ -269,15 +279,17 @@ impl Mount {
             Err(error) if is_store_error(error.kind()) => Some(error.to_string()),
             _ => None,
         };
-        let mut last = self.last_error.lock();
-        if last.is_some() || store_error.is_some() {
-            *last = store_error;
-        }
+        let mut failure = self.failure.lock();
+        let since = failure.as_ref().map(|it| it.since);
+        *failure = store_error.map(|last_error| StoreFailure {
+            since: since.unwrap_or_else(|| self.clock.now()),
+            last_error,
+        });
         result
     }
 
-    pub(crate) fn last_error(&self) -> Option<String> {
-        self.last_error.lock().clone()
+    pub(crate) fn failure(&self) -> Option<StoreFailure> {
+        self.failure.lock().clone()
     }
 
     /// Records that a free or purge ran at `now`, so that responses to earlier store requests are

@@ -12,7 +12,9 @@ use std::{
     },
 };
 
-use larder_core::{Error, FileContent, Metrics, MountName, Path, Result, SnapshotName, Timestamp};
+use larder_core::{
+    Clock, Error, FileContent, Metrics, MountName, Path, Result, SnapshotName, Timestamp,
+};
 use larder_protocol::wire::peer::PieceRequest;
 use parking_lot::{Mutex, RwLock};
 
@@ -34,12 +36,13 @@ pub(crate) struct WorkerMounts {
     /// [`Timestamp`]. The node may still have metadata of it, and may get the mount later.
     foreign_change: AtomicI64,
     pub(crate) freshness: Arc<FreshnessRules>,
+    clock: Clock,
 }
 
 impl WorkerMounts {
-    pub(crate) fn new(stores: Vec<OpenedMount>, metrics: &Metrics) -> Self {
+    pub(crate) fn new(stores: Vec<OpenedMount>, metrics: &Metrics, clock: Clock) -> Self {
         let (by_name, streams, count, foreign_change, freshness) = Default::default();
-        let mounts = Self { by_name, streams, count, foreign_change, freshness };
+        let mounts = Self { by_name, streams, count, foreign_change, freshness, clock };
         stores.into_iter().for_each(|store| mounts.add(store, usize::MAX, metrics));
         mounts
     }
@@ -73,6 +76,7 @@ impl WorkerMounts {
             streams,
             Arc::clone(&self.freshness),
             metrics,
+            self.clock.clone(),
         ));
         self.by_name.write().insert(name, mount);
     }

@@ -19,8 +19,10 @@ const BUCKETS: usize = 16_384;
 /// The latest times of the events of one mount.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
-    /// Changes, by file and by each directory above it. A directory's name ends with a slash.
+    /// Changes, by file.
     changes: TimeTable,
+    /// Changes, by each directory above the file. They don't outdate the directory's marker.
+    changes_below: TimeTable,
     /// Answers of the store, by file.
     answers: TimeTable,
     /// When each directory was last seen empty, by a listing page that has since been replaced.
@@ -39,7 +41,7 @@ impl Timeline {
 
     /// Like [`Self::record_change`], but only for the listings that cover the file.
     pub(crate) fn record_change_in_listings(&self, key: &Key, now: Timestamp) {
-        directories(key).for_each(|directory| self.changes.record(directory, now));
+        directories(key).for_each(|directory| self.changes_below.record(directory, now));
     }
 
     /// Like [`Self::record_change`], but for every file below a directory that was empty `then`.
@@ -58,7 +60,7 @@ impl Timeline {
 
     /// Returns when a file whose key starts with `prefix` may have changed last.
     pub(crate) fn last_change_below(&self, prefix: &str) -> Timestamp {
-        self.changes.last(&prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)])
+        self.changes_below.last(&prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)])
     }
 
     pub(crate) fn last_answer(&self, key: &Key) -> Timestamp {

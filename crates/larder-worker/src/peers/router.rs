@@ -146,7 +146,8 @@ impl PeerRouter {
         operation: PeerOperation,
     ) -> Result<PeerResponse> {
         let mount = MountName::new("any")?;
-        self.send(node, PeerRequest { mount, location_id: String::new(), operation, cause: None })
+        let location_id = String::new();
+        self.send(node, PeerRequest { mount, location_id, operation, cause: None, payer: None })
             .await
     }
 
@@ -192,7 +193,8 @@ fn slots(mount: &Mount, key: &Key, length: u64) -> impl Iterator<Item = Slot> {
 pub(crate) fn peer_request(mount: &Mount, request: PeerOperation) -> PeerRequest {
     let location_id = mount.record.location_id();
     let cause = Cause::current().map(|it| it.as_str().to_owned());
-    PeerRequest { mount: mount.record.name.clone(), location_id, operation: request, cause }
+    let payer = larder_core::Payer::current().map(|it| it.name().to_owned());
+    PeerRequest { mount: mount.record.name.clone(), location_id, operation: request, cause, payer }
 }
 
 fn origin_of(clock: &Clock) -> UnixMillis {

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use larder_core::{
-    ByteRange, Clock, Extent, FileContent, FileStatus, MissingAttributes, Path, RangeSpec, Result,
+    ByteRange, Clock, FileContent, FileStatus, MissingAttributes, Path, RangeSpec, Result,
     SEGMENT_SIZE, page::SMALL_FILE_MAX, unblock,
 };
 use larder_pages::{PageStore, SegmentRead};
 use larder_protocol::wire::message::{
-    CacheOutcome, ReadHead, ReadOrigin, ReadReply, ReadRequest, RepeatedReads, WholeFileRequest,
+    CacheOutcome, ReadHead, ReadOrigin, ReadReply, ReadRequest, RepeatedReads, WholeFile,
+    WholeFileRequest,
 };
 
 use super::{
@@ -192,9 +193,13 @@ impl Reader {
     }
 
     /// Exposes a fully cached version as a single local file to clients on this machine.
-    pub(crate) fn handle_whole(&self, request: &WholeFileRequest) -> Result<Option<Extent>> {
+    pub(crate) fn handle_whole(&self, request: &WholeFileRequest) -> Result<Option<WholeFile>> {
         let mount = self.mounts.get(&request.path.mount)?;
-        Ok(self.pages.whole_file(mount.content(&request.path.key, &request.status)))
+        let content = mount.content(&request.path.key, &request.status);
+        Ok(self.pages.whole_file(content).map(|extent| {
+            let fill_age = self.pages.fill_age(content.id, &extent.file);
+            WholeFile { extent, fill_age }
+        }))
     }
 
     /// Records one read of each segment of a file that a client reads directly from the cache

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use larder_core::{Cause, Metrics, metric::StoreTotals};
+use larder_core::{Cause, Metrics, Timestamp, metric::StoreTotals};
 use larder_protocol::wire::{
     bill::{CauseReport, RevalidationCost},
     message::CacheOutcome,
@@ -62,14 +62,17 @@ impl Bill<'_> {
     ) -> Option<RevalidationCost> {
         let totals =
             Some(self.totals(Cause::Revalidation)).filter(|it| it.requests >= REVALIDATIONS_MIN)?;
-        let path =
-            format!("/{}/{}", self.mount.name(), directory?).trim_end_matches('/').to_owned();
-        Some(RevalidationCost::measured(
-            totals,
-            uptime.max(UPTIME_MIN),
-            self.mount.record.prices,
-            path,
-        ))
+        let directory = directory?;
+        let path = format!("/{}/{directory}", self.mount.name()).trim_end_matches('/').to_owned();
+        let prefix = if directory.is_empty() {
+            directory
+        } else {
+            format!("{}/", directory.trim_end_matches('/'))
+        };
+        let has_changed = self.mount.history.timeline.last_change_below(&prefix) > Timestamp(0);
+        let prices = self.mount.record.prices;
+        let cost = RevalidationCost::measured(totals, uptime.max(UPTIME_MIN), prices, path);
+        Some(RevalidationCost { has_changed, ..cost })
     }
 
     fn totals(&self, cause: Cause) -> StoreTotals {

@@ -149,6 +149,7 @@ impl Reporter {
         let all_accesses =
             CacheOutcome::ALL.map(accesses).iter().sum::<u64>() + counters.listing_waits.get();
         let directory = self.revalidator.busiest_directory(&mount.record.name);
+        let failure = mount.failure();
         MountReport {
             record: mount.record.clone(),
             store_requests: totals.requests,
@@ -166,7 +167,8 @@ impl Reporter {
             causes: bill.causes(),
             revalidation: bill
                 .revalidation(self.clock.elapsed().saturating_sub(self.started), directory),
-            last_error: mount.last_error(),
+            failing_since: failure.as_ref().map(|it| it.since),
+            last_error: failure.map(|it| it.last_error),
             omitted: mount.skipped_names(),
         }
     }

@@ -125,7 +125,12 @@ impl Loader {
         let from_store = for_peer || request.revalidates;
         let opened = match &request.part {
             Some(part) => self.opener.open_pinned(&request.path, &part.status),
-            None => self.open(&mount, &request.path, from_store, request.predictor).await?,
+            None => {
+                let attributes = request.attributes.then_some(MissingAttributes::Checksums);
+                let predictor = request.predictor;
+                let intent = OpenIntent { attributes, from_store, predictor, ..METADATA };
+                self.open(&mount, &request.path, intent).await?
+            }
         };
         self.load_opened(&mount, request, opened, for_peer).await
     }
@@ -155,12 +160,13 @@ impl Loader {
         mount: &Arc<Mount>,
         path: Path,
     ) -> Result<(Option<FileStatus>, LoadReply)> {
-        let opened = match self.open(mount, &path, true, None).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Ok((None, LoadReply::default()));
-            }
-            opened => opened?,
-        };
+        let opened =
+            match self.open(mount, &path, OpenIntent { from_store: true, ..METADATA }).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    return Ok((None, LoadReply::default()));
+                }
+                opened => opened?,
+            };
         let status = opened.status.clone();
         let range = ByteRange::new(0, Piece::at(0, status.length).end);
         let part = Some(LoadPart { status: status.clone(), range });
@@ -173,12 +179,10 @@ impl Loader {
         &self,
         mount: &Arc<Mount>,
         path: &Path,
-        from_store: bool,
-        predictor: Option<Predictor>,
+        intent: OpenIntent,
     ) -> Result<ResolvedFile> {
         let span = (!self.rules.bypasses_cache(path)).then_some(RangeSpec::All);
-        let intent = OpenIntent { span, from_store, predictor, ..METADATA };
-        self.opener.open_file(mount, path, intent).await
+        self.opener.open_file(mount, path, OpenIntent { span, ..intent }).await
     }
 
     async fn load_opened(

@@ -163,6 +163,7 @@ impl RuleEngine {
     pub(crate) fn rule_report(&self, rule: &Rule) -> RuleReport {
         let rules = self.current();
         let mut report = rule.report();
+        report.resident_bytes = (rules.pinned_against(rule) as f64 * rules.pinned.fraction) as u64;
         for usage in
             self.pages.class_usage().iter().filter(|it| rules.counts_for(it.class, &rule.path))
         {

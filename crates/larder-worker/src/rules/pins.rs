@@ -5,7 +5,7 @@
 //! grow into unused room. Once there is none, the one that has grown most gives way.
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeMap, HashSet},
     hash::{BuildHasher, RandomState},
     sync::Arc,
 };
@@ -25,6 +25,8 @@ pub(crate) struct PinnedFiles {
     pub(crate) directories: Vec<PinnedDirectory>,
     /// The size of the tables' files that this node owns.
     pub(crate) table_bytes: u64,
+    /// The size of the pins that count against the share of each access key.
+    pub(crate) bytes_by_share: BTreeMap<String, u64>,
     /// The rules that commands have set, also those that a configured rule overrides.
     pub(crate) rules: Vec<Rule>,
     /// Returns whether this node owns a piece of a file.
@@ -43,12 +45,15 @@ pub(crate) struct PinnedDirectory {
     pub(crate) path: Path,
     /// The most that this node would hold of the files that were there when it was pinned.
     pub(crate) entitled_bytes: u64,
+    /// Whether this node keeps the files that it does not own too.
+    pub(crate) is_everywhere: bool,
     pub(crate) class: ContentClass,
 }
 
 impl PinnedDirectory {
-    pub(crate) fn new(path: Path, entitled_bytes: u64) -> Self {
-        Self { path, entitled_bytes, class: RulePath::PINNED_TABLES.class() }
+    pub(crate) fn new(path: Path) -> Self {
+        let class = RulePath::PINNED_TABLES.class();
+        Self { path, entitled_bytes: 0, is_everywhere: false, class }
     }
 }
 
@@ -65,6 +70,7 @@ impl PinnedFiles {
             names,
             directories,
             table_bytes: 0,
+            bytes_by_share: BTreeMap::new(),
             rules,
             owns,
             capacity: 0,
@@ -104,13 +110,25 @@ impl PinnedFiles {
         if !self.hashes.is_empty() && self.hashes.contains(&self.hasher.hash_one(path)) {
             return Some(self.rule.class());
         }
-        self.directory_of(path).filter(|_| (self.owns)(path)).map(|it| it.class)
+        let innermost = self.directory_of(path)?;
+        let everywhere = self.directories.iter().filter(|it| it.is_everywhere);
+        let kept = match (self.owns)(path) {
+            true => Some(innermost),
+            false => Self::innermost(everywhere, path),
+        };
+        kept.map(|it| it.class)
     }
 
     /// Returns the innermost pinned directory above a file.
     pub(crate) fn directory_of(&self, path: &Path) -> Option<&PinnedDirectory> {
-        let above = self.directories.iter().filter(|it| it.path.covers(path));
-        above.max_by_key(|it| it.path.key.as_str().len())
+        Self::innermost(self.directories.iter(), path)
+    }
+
+    fn innermost<'a>(
+        directories: impl Iterator<Item = &'a PinnedDirectory>,
+        path: &Path,
+    ) -> Option<&'a PinnedDirectory> {
+        directories.filter(|it| it.path.covers(path)).max_by_key(|it| it.path.key.as_str().len())
     }
 }
 

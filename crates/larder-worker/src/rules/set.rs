@@ -93,10 +93,10 @@ impl RuleSet {
 
     /// Adds the class of each share, and those that combine it with a rule while there is room.
     fn add_share_classes(&mut self) {
-        let shares = self
-            .by_length
-            .iter()
-            .filter_map(|it| Some((it.share_name()?, class_of(it, None, self.pinned.fraction))));
+        let shares = self.by_length.iter().filter_map(|it| {
+            let unpinned = Rule { quota: self.unpinned_quota(it).map(ByteSize), ..it.clone() };
+            Some((it.share_name()?, class_of(&unpinned, None, self.pinned.fraction)))
+        });
         let shares: Vec<_> = shares.collect();
         self.shares_by_class =
             shares.iter().map(|&(name, share)| (share.class, name.to_owned())).collect();
@@ -118,6 +118,17 @@ impl RuleSet {
                 self.classes.push(ClassRule { class, priority, ttl: of_rule.ttl, ..*share });
             }
         }
+    }
+
+    /// Returns the quota of a rule. A share of the cluster loses what is pinned against it.
+    pub(crate) fn unpinned_quota(&self, rule: &Rule) -> Option<u64> {
+        Some(rule.quota?.0.saturating_sub(self.pinned_against(rule)))
+    }
+
+    /// Returns the size of the pins that count against `rule`, if it is a share of the cluster.
+    pub(crate) fn pinned_against(&self, rule: &Rule) -> u64 {
+        let share = rule.share_name().filter(|_| rule.is_cluster_wide);
+        share.and_then(|it| self.pinned.bytes_by_share.get(it)).copied().unwrap_or(0)
     }
 
     /// Returns the rule with the longest path that covers a file.

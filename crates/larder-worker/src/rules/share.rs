@@ -17,6 +17,7 @@ const CHARGE_TTL: Duration = Duration::from_secs(10);
 /// The part of this node's cache in which a file competes for space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
+    pub(crate) class: ContentClass,
     /// The quota that limits it, if any.
     pub(crate) account: Option<ContentClass>,
     pub(crate) bytes: u64,
@@ -49,6 +50,7 @@ impl RuleEngine {
         let pinned: u64 =
             others.map(|it| it.bytes.min(class(it.class).map_or(0, |it| it.pin_bytes))).sum();
         Room {
+            class: own.class,
             account: own.quota_account,
             bytes: own.quota_bytes.unwrap_or(u64::MAX).min(capacity.saturating_sub(pinned)),
             files: own.quota_files.unwrap_or(u64::MAX),

@@ -8,6 +8,7 @@
 use std::collections::HashSet;
 
 use larder_core::{ContentId, FileContent, Key, Path, path::directories};
+use larder_pages::Confidence;
 use larder_protocol::wire::message::{ListPage, ListRequest, ListStart};
 use tokio::task::yield_now;
 
@@ -34,13 +35,20 @@ const LEFT_OUT_MAX: usize = 4_096;
 /// What the listing of a tree has shown.
 #[derive(Debug, Default)]
 struct Survey {
-    /// The files that this node would load.
-    likely: Amount,
+    likely: Likely,
     counted: Counted,
     positions: Positions,
     charged: HashSet<ContentId>,
     /// The subdirectories that were not listed to their end.
     skipped: Vec<Box<str>>,
+}
+
+/// The files that this node would load.
+#[derive(Debug, Clone, Copy, Default)]
+struct Likely {
+    all: Amount,
+    /// The space of those that are not cached.
+    missing_bytes: u64,
 }
 
 /// One pass over the cached metadata of a tree.
@@ -60,7 +68,7 @@ impl TreeRun {
         let survey = self.survey().await?;
         self.reserve(survey.likely).await?;
         let root = &self.root.path;
-        let Amount { files, bytes } = survey.likely;
+        let Amount { files, bytes } = survey.likely.all;
         tracing::debug!(%root, files, bytes, "prefetching a tree");
         self.with_tree(|it| it.phase = Phase::Loading)?;
         let _loading = self.announce_loads();
@@ -70,11 +78,24 @@ impl TreeRun {
         self.wait_for(|_| false).await
     }
 
-    /// Waits until the reads justify a bet on the `likely` files, and reserves their room.
-    async fn reserve(&self, likely: Amount) -> Option<()> {
-        self.with_tree(|it| it.files = likely.files)?;
+    /// Waits until the reads justify a bet on the `likely` files and what it displaces, and
+    /// reserves their room.
+    async fn reserve(&self, likely: Likely) -> Option<()> {
+        let read = self.with_tree(|tree| {
+            tree.files = likely.all.files;
+            tree.read.bytes
+        })?;
         self.wait_for(|it| it.may_load(1) && is_shuffled(it)).await?;
-        if self.shared.trees.lock().reserve(&self.root, self.room, likely) {
+        let fits = |confidence| {
+            let read_since = self.with_tree(|it| it.read.bytes - read).unwrap_or(0);
+            likely.missing_bytes.saturating_sub(read_since)
+                <= self.shared.pages.room_for_guess(self.room.class, confidence)
+        };
+        let has_room = fits(Confidence::Low) || {
+            self.wait_for(|it| it.is_confident() && is_shuffled(it)).await?;
+            fits(Confidence::High)
+        };
+        if has_room && self.shared.trees.lock().reserve(&self.root, self.room, likely.all) {
             return Some(());
         }
         self.with_tree(|it| it.phase = Phase::TooLarge);
@@ -88,7 +109,7 @@ impl TreeRun {
         let TreeResources { surveys, clock, .. } = &*self.shared;
         let mut earlier = surveys.latest(&self.root, clock.elapsed());
         let mut pages = 0;
-        while survey.likely.fits(self.room) && survey.charged.len() <= CHARGED_MAX {
+        while survey.likely.all.fits(self.room) && survey.charged.len() <= CHARGED_MAX {
             if walk.needs_request() {
                 let counted = earlier.take().unwrap_or_else(|| survey.counted.clone());
                 self.wait_for(|it| it.may_list(pages, &counted) && is_shuffled(it)).await?;
@@ -136,22 +157,31 @@ impl TreeRun {
                     self.with_tree(|it| it.large.insert(directory.into()))?;
                 }
             }
+            let content = self.mount.content(&entry.key, &entry.status);
             if self.is_charged(entry) {
-                survey.charged.insert(self.mount.content(&entry.key, &entry.status).id);
+                survey.charged.insert(content.id);
             } else if kinds.includes(&entry.key, length)
                 && self.unlikely_directory(&entry.key, &mut positions).is_none()
             {
-                survey.likely += space_of(entry.status.length);
+                self.count_likely(content, &mut survey.likely);
             }
         }
         Some(())
     }
 
+    fn count_likely(&self, content: FileContent, likely: &mut Likely) {
+        let space = space_of(content.length);
+        likely.all += space;
+        if !self.shared.has(content) {
+            likely.missing_bytes += space.bytes;
+        }
+    }
+
     /// Counts the likely files again, in the cached metadata.
-    async fn recount(&self, survey: &Survey) -> Option<Amount> {
+    async fn recount(&self, survey: &Survey) -> Option<Likely> {
         let kinds = self.with_tree(|it| it.sample.kinds())?;
         let mut positions = Positions::default();
-        let mut likely = Amount::default();
+        let mut likely = Likely::default();
         let mut after = None;
         while let Some(files) = self.cached_files(&mut after) {
             for (path, content) in files {
@@ -159,7 +189,7 @@ impl TreeRun {
                     && kinds.includes(&path.key, loaded_part(content.length).end)
                     && self.unlikely_directory(&path.key, &mut positions).is_none()
                 {
-                    likely += space_of(content.length);
+                    self.count_likely(content, &mut likely);
                 }
             }
             yield_now().await;
@@ -203,8 +233,7 @@ impl TreeRun {
                     // Files that have become likely since they were counted must fit too.
                     Amount { files: 0, ..started }.fits(self.room).then_some(())?;
                     self.wait_for(|it| it.may_load(started.files) && is_shuffled(it)).await?;
-                    self.start_load(Wanted { path, content, is_for_later: true, directory }, loads)
-                        .await?;
+                    self.start_load(Wanted { path, content, directory }, loads).await?;
                 }
                 yield_now().await;
                 self.wait_for(|_| true).await?;
@@ -215,7 +244,7 @@ impl TreeRun {
             let step = |it: &Tree| if has_entered_another(it) { reads / 64 } else { reads / 8 };
             self.wait_for(|it| it.read.files > reads + step(it)).await?;
             let likely = self.recount(survey).await?;
-            if likely.files > self.with_tree(|it| it.files)? {
+            if likely.all.files > self.with_tree(|it| it.files)? {
                 self.reserve(likely).await?;
             }
         }

@@ -7,7 +7,8 @@
 //! reader that stops at 3/64 of a tree, and has paid for all of it: 22 times its own files.
 //!
 //! A reader that has not listed the tree, such as a web server, may want only a sample of it. It
-//! must read 1/16 first, and never pays for more than 8 times its own files.
+//! must read 1/16 first, and never pays for more than 8 times its own files. Once it has left most
+//! of the loaded files unread, it must read a quarter first.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -31,6 +32,8 @@ pub(super) const READS_MIN: u64 = 16;
 const FILES_PER_READ_MAX: u64 = 64;
 /// The reads that allow one listing page, while a tree's size is unknown.
 const READS_PER_PAGE: u64 = 8;
+/// A bet is confident once the tree's files divided by this have been read.
+const TREE_PER_CONFIDENT_READ: u64 = 8;
 /// Loading pauses while fewer than a quarter of the expected hits occur, once this many were due.
 const EXPECTED_HITS_MIN: f64 = 8.0;
 /// A tree is forgotten after this long without a read.
@@ -52,6 +55,7 @@ struct Trust {
 
 const AFTER_LISTING: Trust = Trust { tree_per_read: 32, loaded_per_read: 32 };
 const WITHOUT_LISTING: Trust = Trust { tree_per_read: 16, loaded_per_read: 7 };
+const AFTER_LOSS: Trust = Trust { tree_per_read: 4, ..WITHOUT_LISTING };
 
 /// A number of files, and their bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, derive_more::AddAssign)]
@@ -101,6 +105,10 @@ pub(super) struct Tree {
     /// likely.
     hits: u64,
     expected_hits: f64,
+    /// The loaded files that were read.
+    used: u64,
+    /// Whether a recent bet on the tree was lost.
+    pub(super) follows_loss: bool,
     /// The number of files that the run has counted.
     pub(super) files: u64,
     /// The subdirectories that the run has found not to be small.
@@ -206,7 +214,14 @@ impl Trees {
     ) -> Option<&'a str> {
         let top = self.get(root)?;
         let mut parent = top;
-        for (directory, position) in positions.advance(&root.path.key, file) {
+        let nested: Vec<_> = positions.advance(&root.path.key, file).collect();
+        // A query chooses its partitions by their values, so one says nothing about the others.
+        let is_unread = |directory| root.at(directory).is_none_or(|it| self.get(&it).is_none());
+        let mut directories_above = nested.iter().map(|(directory, _)| *directory);
+        if let Some(pruned) = directories_above.find(|it| is_partition(it) && is_unread(*it)) {
+            return Some(pruned);
+        }
+        for (directory, position) in nested {
             let tree = root.at(directory).and_then(|it| self.get(&it));
             let is_current = tree.is_some_and(|it| !it.visit.has_ended(parent.visit));
             if parent.spread.is_wandering() {
@@ -276,12 +291,6 @@ impl Trees {
         above.any(|it| it.phase == Phase::TooLarge && it.evidence() > 2 * own)
     }
 
-    /// Returns whether the run of a tree above `root` follows its reader in key order.
-    pub(super) fn is_followed_above(&self, root: &ReaderPath) -> bool {
-        let mut above = root.ancestors().filter_map(|it| self.get(&it));
-        above.any(|it| it.phase != Phase::Unstarted && it.sample.is_ordered())
-    }
-
     /// Forgets the directories with the fewest reads, if there are too many.
     fn make_room(&mut self) {
         let mut reads_min = 1;
@@ -301,6 +310,7 @@ impl Tree {
             self.expected_hits += (loaded as f64 / unread as f64).min(1.0);
         }
         self.hits += u64::from(read.was_prefetched);
+        self.used += u64::from(read.was_prefetched);
         self.read += Amount { files: 1, bytes: read.length };
         self.listed_reads += u64::from(read.is_listed);
         self.sample.push(key.clone(), read.length, self.phase != Phase::Unstarted);
@@ -334,6 +344,12 @@ impl Tree {
         is_useful && total <= further * further.min(FILES_PER_READ_MAX)
     }
 
+    /// Returns whether so much of the tree was read that the rest is worth more than other data
+    /// that was read once.
+    pub(super) fn is_confident(&self) -> bool {
+        self.evidence() >= self.files / TREE_PER_CONFIDENT_READ
+    }
+
     /// Returns whether the reader finds its files by listing. From the listed names, the reader may
     /// derive the names of other files, such as a label or a compiled module.
     pub(super) fn is_listed(&self) -> bool {
@@ -346,8 +362,18 @@ impl Tree {
         self.read.files.saturating_sub(self.spread.busiest)
     }
 
+    /// Returns whether the tree was listed to its end, or loaded, for a reader that has used at
+    /// most a quarter of the loaded files.
+    pub(super) fn is_lost(&self) -> bool {
+        self.files > 0 && self.phase != Phase::TooLarge && self.loaded.files >= 4 * self.used
+    }
+
     fn trust(&self) -> Trust {
-        if self.is_listed() { AFTER_LISTING } else { WITHOUT_LISTING }
+        match (self.is_listed(), self.follows_loss) {
+            (true, _) => AFTER_LISTING,
+            (false, false) => WITHOUT_LISTING,
+            (false, true) => AFTER_LOSS,
+        }
     }
 
     /// Returns whether this tree's run takes care of `file`, so that none below it is needed.
@@ -406,4 +432,10 @@ impl Positions {
         let counts = self.0.iter().map(|position| position.files);
         nested.into_iter().zip(counts)
     }
+}
+
+/// Returns whether a directory is named like a table's partition, as in `events/day=7/`.
+fn is_partition(directory: &str) -> bool {
+    let name = directory.rsplit('/').nth(1).unwrap_or_default();
+    name.split_once('=').is_some_and(|(column, value)| !column.is_empty() && !value.is_empty())
 }

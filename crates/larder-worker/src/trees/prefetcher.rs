@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{ByteRange, Clock, FileContent, Path, Predictor, StoreKind, TaskKind};
+use larder_core::{
+    ByteRange, Clock, FileContent, FileStatus, Path, Predictor, StoreKind, TaskKind,
+};
 use larder_meta::MetaStore;
 use larder_pages::PageStore;
 use larder_protocol::wire::{
@@ -32,7 +34,7 @@ use crate::{
     mount::Mount,
     peers::PeerRouter,
     read::{ObservedRead, ReadListener},
-    resident::Loader,
+    resident::{Loader, disks},
     resources::Resources,
     rules::RuleEngine,
 };
@@ -47,6 +49,8 @@ const HIT_SAMPLING: u64 = 16;
 const COUNTED_MAX: usize = 4_096;
 /// The most bytes that a client may read from its own extents between two requests to the worker.
 const UNSEEN_MAX: u64 = 4 << 20;
+/// The most bytes that are loaded ahead of a scan, however large the eviction policy's window is.
+const SCAN_BYTES_MAX: u64 = 512 << 20;
 
 /// Loads the trees that programs are reading. Dropping it ends all runs.
 #[derive(Debug)]
@@ -111,6 +115,23 @@ impl TreePrefetcher {
         _ = self.shared.permissions.set(permissions);
     }
 
+    /// Returns how many bytes a client may load ahead of a scan that is reading this file, or
+    /// `None` if the file's tree is not loaded.
+    pub(crate) fn room_for_scan(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        status: &FileStatus,
+    ) -> Option<u64> {
+        let shared = &self.shared;
+        let content = mount.content(&path.key, status);
+        let predictor = shared.fetcher.unread.predictor(content.id, loaded_part(content.length));
+        (!is_planned(predictor) && shared.allows_prefetch(mount, path)).then(|| {
+            let room = shared.rules.room_of(path, disks::capacity(&shared.pages));
+            (room.bytes / disks::UNREAD_DIVISOR).min(SCAN_BYTES_MAX)
+        })
+    }
+
     /// Returns whether this read makes its file count: half of it has now been read from the
     /// beginning, for the first time in a while. A header or a footer is no reason to load files.
     fn completes_file(&self, read: &ObservedRead<'_>, is_cached: bool, now: Duration) -> bool {
@@ -140,12 +161,10 @@ impl ReadListener for TreePrefetcher {
         {
             return;
         }
-        // A reader that sends batches or announces its files needs no guesses.
         let predictor = unread.predictor(content.id, range);
-        let is_planned = BatchScope::current().is_some() || predictor == Some(Predictor::Announced);
         let now = shared.clock.elapsed();
         let was_prefetched = predictor == Some(Predictor::Siblings);
-        if is_planned
+        if is_planned(predictor)
             || !shared.is_eligible(mount, path, content.length)
             || !self.completes_file(&read, was_prefetched || !is_first, now)
         {
@@ -174,14 +193,17 @@ impl ReadListener for TreePrefetcher {
 impl TreeResources {
     /// Returns whether a file belongs to this node's share of its trees.
     pub(super) fn is_eligible(&self, mount: &Mount, path: &Path, length: u64) -> bool {
-        length > 0
-            && mount.record.kind != StoreKind::Directory
+        length > 0 && self.allows_prefetch(mount, path) && self.router.owns(mount, &path.key, 0)
+    }
+
+    /// Returns whether a file may be loaded because others of its tree are read.
+    fn allows_prefetch(&self, mount: &Mount, path: &Path) -> bool {
+        mount.record.kind != StoreKind::Directory
             && path.key.version_id().is_none()
             && !COLUMNAR.iter().any(|it| path.key.as_str().ends_with(it))
             && !self.rules.has_write_once_name(mount, path)
             && self.rules.lifetime(mount, path, Duration::ZERO) >= Some(LIFETIME_MIN)
             && self.rules.prefetch_setting(path) != Some(false)
-            && self.router.owns(mount, &path.key, 0)
     }
 
     /// Returns whether the policy of a reader's key allows it to read a file.
@@ -195,6 +217,12 @@ impl TreeResources {
         self.fetcher.fetches.covers(content.id, 0)
             || self.loader.resident_bytes(content, part) == part.end
     }
+}
+
+/// Returns whether the current reader sends batches or announces its files, and so needs no
+/// guesses. `predictor` has fetched its data.
+fn is_planned(predictor: Option<Predictor>) -> bool {
+    BatchScope::current().is_some() || predictor == Some(Predictor::Announced)
 }
 
 /// Returns the part of a file that is loaded: its first piece. Read-ahead fetches the rest.

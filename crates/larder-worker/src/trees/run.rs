@@ -56,8 +56,6 @@ pub(super) struct TreeRun {
 pub(super) struct Wanted {
     pub(super) path: Path,
     pub(super) content: FileContent,
-    /// Whether the file will be read so much later that the cache must hold it until then.
-    pub(super) is_for_later: bool,
     /// A directory to list along with it.
     pub(super) directory: Option<Path>,
 }
@@ -108,14 +106,16 @@ impl TreeRun {
         }
     }
 
-    /// Serves the reader in whichever order it goes, until it has been idle for a while. So the
-    /// same reader starts no other run.
+    /// Serves the reader until it has been idle for a while. So it starts no other run.
     pub(super) async fn run(self) {
-        // Tracked separately, because one can be busy while the other waits for the reader.
-        let epoch = TaskKind::TreeLoad.track(self.load_epoch());
-        let stride = TaskKind::TreeLoad.track(self.follow_stride());
-        standby(async { tokio::join!(epoch, stride) }).await;
+        let TreeResources { surveys, clock, .. } = &*self.shared;
+        let has_lost = surveys.has_lost(&self.root, clock.elapsed());
+        self.with_tree(|it| it.follows_loss = has_lost);
+        self.load_epoch().await;
         self.wait_for(|_| false).await;
+        if self.with_tree(|it| it.is_lost()) == Some(true) {
+            surveys.record_loss(&self.root, clock.elapsed());
+        }
         self.shared.trees.lock().end_run(&self.root);
     }
 
@@ -207,9 +207,8 @@ impl TreeRun {
         let mount = Arc::clone(&self.mount);
         let reader = self.root.reader.clone();
         async move {
-            let Wanted { path, content, is_for_later, directory } = &file;
-            let _held =
-                is_for_later.then(|| shared.pages.begin_load(content.id, LoadKind::Predicted));
+            let Wanted { path, content, directory } = &file;
+            let _held = shared.pages.begin_load(content.id, LoadKind::Predicted);
             let list =
                 directory.as_ref().map(|it| ListRequest::for_directory(it, ListStart::Beginning));
             let list = OptionFuture::from(list.map(|it| Box::pin(shared.lister.handle_list(it))));

@@ -45,7 +45,7 @@ impl Sample {
     }
 
     /// Returns up to `count` files, the latest first.
-    pub(super) fn latest(&self, count: usize) -> impl Iterator<Item = &Key> {
+    fn latest(&self, count: usize) -> impl Iterator<Item = &Key> {
         self.0.iter().rev().take(count).map(|file| &file.key)
     }
 

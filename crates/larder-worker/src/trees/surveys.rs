@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Remembers what surveys have counted, so that a tree that is too large for its reader is not
-//! listed again after each pause.
+//! listed again after each pause. Also remembers the bets that were lost.
 
 use std::time::Duration;
 
@@ -21,16 +21,29 @@ pub(super) struct Counted {
     pub(super) last: String,
 }
 
-/// The latest count of each tree, with its time.
+/// What earlier runs have found out, and when.
 #[derive(Debug, Default)]
-pub(super) struct Surveys(FixedCache<ReaderPath, (Counted, Duration), TREES_MAX>);
+pub(super) struct Surveys {
+    counts: FixedCache<ReaderPath, (Counted, Duration), TREES_MAX>,
+    losses: FixedCache<ReaderPath, Duration, TREES_MAX>,
+}
 
 impl Surveys {
     pub(super) fn record(&self, root: &ReaderPath, counted: &Counted, now: Duration) {
-        self.0.insert(root.clone(), (counted.clone(), now));
+        self.counts.insert(root.clone(), (counted.clone(), now));
     }
 
     pub(super) fn latest(&self, root: &ReaderPath, now: Duration) -> Option<Counted> {
-        self.0.get(root).filter(|(_, at)| now < *at + AGE_MAX).map(|(counted, _)| counted)
+        self.counts.get(root).filter(|(_, at)| now < *at + AGE_MAX).map(|(counted, _)| counted)
+    }
+
+    pub(super) fn record_loss(&self, root: &ReaderPath, now: Duration) {
+        self.losses.insert(root.clone(), now);
+    }
+
+    /// Returns whether a bet on this tree, or on one around it, was lost recently.
+    pub(super) fn has_lost(&self, root: &ReaderPath, now: Duration) -> bool {
+        let mut roots = root.ancestors().chain([root.clone()]);
+        roots.any(|it| self.losses.get(&it).is_some_and(|at| now < at + AGE_MAX))
     }
 }

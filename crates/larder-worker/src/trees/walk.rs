@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use larder_core::{Key, Path, Result};
-use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest, ListStart};
+use larder_protocol::wire::message::{ListPage, ListRequest, ListStart};
 
 use crate::{listing::Lister, mount::Mount};
 
@@ -32,17 +32,6 @@ impl Walk {
         if let Self::Recursive(Some(request)) = self {
             request.start = ListStart::After(after);
         }
-    }
-
-    /// If the pages are cached, ends the walk, and returns up to `most` files from `first` on, in
-    /// key order.
-    pub(super) fn take_cached(&mut self, first: &Key, most: usize) -> Option<Vec<ListEntry>> {
-        let Self::Cached(pages) = self else { return None };
-        let pages = std::mem::take(pages);
-        let mut files: Vec<_> =
-            pages.iter().flat_map(|it| &it.entries).filter(|it| it.key >= *first).collect();
-        files.sort_by(|one, other| one.key.cmp(&other.key));
-        Some(files.into_iter().take(most).cloned().collect())
     }
 
     pub(super) fn needs_request(&self) -> bool {

@@ -9,7 +9,9 @@ mod service;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use larder_core::{Clock, Error, Freshness, MemoryBudget, Metrics, MountName, Path, Result};
+use larder_core::{
+    Clock, Error, Freshness, MemoryBudget, Metrics, MountName, Path, Result, UnixMillis,
+};
 use larder_meta::MetaStore;
 use larder_pages::PageStore;
 use larder_protocol::{
@@ -141,7 +143,7 @@ impl Worker {
         }
         let advisor = CacheSizeAdvisor::new(disks::capacity(&pages), stores.len(), clock.clone());
         let advisor = Arc::new(advisor);
-        let mounts = Arc::new(WorkerMounts::new(stores, &metrics));
+        let mounts = Arc::new(WorkerMounts::new(stores, &metrics, clock.clone()));
         let walks = Arc::default();
         let resources =
             Resources { id, mounts, meta, pages, advisor, walks, budget, clock, metrics };
@@ -319,6 +321,11 @@ impl Worker {
     /// store responds again.
     pub fn record_store_error(&self, mount: &MountName, error: &Error) {
         self.reporter.record_store_error(mount, error)
+    }
+
+    /// Returns since when all requests to the store of `mount` have failed.
+    pub fn store_failing_since(&self, mount: &MountName) -> Option<UnixMillis> {
+        Some(self.mounts.get(mount).ok()?.failure()?.since)
     }
 
     /// Records that the store of `mount` has answered a request from outside the worker.

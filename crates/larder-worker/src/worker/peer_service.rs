@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
-    ByteRange, Cause, Error, FileContent, MissingAttributes, Path, Random, RangeSpec, Result,
+    ByteRange, Cause, Error, FileContent, MissingAttributes, Path, Payer, Random, RangeSpec, Result,
 };
 use larder_meta::PathState;
 use larder_pages::CachedPrefix;
@@ -28,7 +28,8 @@ use crate::{
 impl PeerService for Worker {
     async fn handle_request(&self, envelope: PeerRequest) -> Result<PeerResponse> {
         let cause = envelope.cause.as_deref().and_then(Cause::named);
-        Cause::scope_if(cause, self.dispatch(envelope)).await
+        let payer = envelope.payer.as_deref().map(Payer::new);
+        Cause::scope_if(cause, Payer::scope_if(payer, self.dispatch(envelope))).await
     }
 
     fn plan_reply(&self, request: &PieceRequest) -> Result<ReplyPlan> {

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use larder_core::{Path, Result};
+use larder_core::Result;
 use larder_protocol::wire::{
     dataset::RoomRequest,
-    table::{CachePolicy, TableFile},
+    table::{CachePolicy, PinPolicy, TableFile},
 };
 
 use crate::{
@@ -23,14 +23,17 @@ impl Worker {
     }
 
     pub(super) fn apply_policy(&self, policy: CachePolicy) -> Result<()> {
-        let CachePolicy { tables, directories, pinned_bytes, rules, changed } = policy;
-        // Replicas are not pinned, so that the pins of all nodes add up.
-        let is_owned = |TableFile { path, length }: &&TableFile| {
+        let CachePolicy { pins, rules, changed } = policy;
+        // Replicas are pinned only on request, so that the pins of all nodes add up.
+        let is_owned = |TableFile { path, length }: &TableFile| {
             self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
         };
-        let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
-        let names = tables.iter().map(|(table, _)| table).chain(&directories).map(Path::to_string);
-        let files: Vec<_> = files.collect();
+        let mut files = Vec::new();
+        for PinPolicy { table_files, is_everywhere, .. } in &pins {
+            let all = table_files.iter().flat_map(|it| it.iter());
+            files.extend(all.filter(|it| *is_everywhere || is_owned(it)));
+        }
+        let names = pins.iter().map(|it| it.directory.to_string());
         let mut pinned = PinnedFiles::new(names.collect(), files.iter().map(|it| &it.path));
         pinned.table_bytes = files.iter().map(|it| it.length).sum();
         let mounts = self.mounts.clone();
@@ -45,15 +48,18 @@ impl Worker {
         let own_capacity = self.serving_capacity();
         let (cluster_capacity, _) = self.cluster_capacity();
         pinned.fraction = own_capacity as f64 / cluster_capacity as f64;
-        let account = |path: Path| {
-            let is_shared = self.mounts.get(&path.mount).is_ok_and(|it| it.record.is_shared);
-            let bytes = pinned_bytes.get(&path).copied().unwrap_or(0);
-            PinnedDirectory::new(
-                path,
-                own_part(bytes, if is_shared { pinned.fraction } else { 1.0 }),
-            )
-        };
-        pinned.directories = directories.into_iter().map(account).collect();
+        for PinPolicy { directory, table_files, bytes, is_everywhere, share } in pins {
+            if let Some(key) = &share {
+                *pinned.bytes_by_share.entry(key.clone()).or_default() += bytes;
+            }
+            let is_spread = !is_everywhere
+                && self.mounts.get(&directory.mount).is_ok_and(|it| it.record.is_shared);
+            pinned.directories.extend(table_files.is_none().then(|| PinnedDirectory {
+                entitled_bytes: if is_spread { own_part(bytes, pinned.fraction) } else { bytes },
+                is_everywhere,
+                ..PinnedDirectory::new(directory)
+            }));
+        }
         pinned.rules = rules.iter().filter_map(|it| Rule::for_cluster(it).ok()).collect();
         self.rules.set_policy(pinned, &changed)
     }
@@ -68,9 +74,16 @@ impl Worker {
         let is_shared = self.mounts.get(&path.mount).ok()?.record.is_shared;
         let local = || if is_shared { self.cluster_capacity() } else { (own, 1) };
         let (total, nodes) = zone.map_or_else(local, |it| (it.capacity_bytes, it.owners));
+        let peers = self.router.cluster().filter(|_| is_everywhere && is_shared);
+        let everywhere = peers.map(|it| it.nodes_in(zone.map(|zone| zone.name.as_str())));
+        // A node that has not answered yet has reported no capacity.
+        let known = everywhere.into_iter().flatten().filter(|node| node.capacity_bytes > 0);
+        let caches = known.map(|it| (it.capacity_bytes, format!("the cache of node {}", it.id)));
+        let (total, cache) = caches.chain([(total, "the cache".to_owned())]).min()?;
         if pins {
             let room = rules.pin_limit(own) as f64 / own as f64 * total as f64;
-            return Some((room as u64, "the room that is left for pins".to_owned()));
+            let place = if is_everywhere { format!(" in {cache}") } else { String::new() };
+            return Some((room as u64, format!("the room that is left for pins{place}")));
         }
         let is_below = |it: &&Rule| {
             it.path.to_string().parse().is_ok_and(|it| path.covers(&it) && !it.covers(path))
@@ -83,15 +96,14 @@ impl Worker {
         let is_uniform = below.next().is_none() && !rules.pinned.names.iter().any(overlaps);
         let rule = rules.quota_rule(path, key).filter(|_| is_uniform);
         let quota = rule.and_then(|it| {
-            let quota = it.quota?.0.saturating_mul(if it.is_cluster_wide { 1 } else { nodes });
+            let quota = rules.unpinned_quota(it)?.saturating_mul(if it.is_cluster_wide {
+                1
+            } else {
+                nodes
+            });
             Some((quota, format!("the quota of {}", it.path)))
         });
-        let peers = self.router.cluster().filter(|_| is_everywhere && is_shared);
-        let nodes = peers.map(|it| it.nodes_in(zone.map(|zone| zone.name.as_str())));
-        // A node that has not answered yet has reported no capacity.
-        let known = nodes.into_iter().flatten().filter(|node| node.capacity_bytes > 0);
-        let caches = known.map(|it| (it.capacity_bytes, format!("the cache of node {}", it.id)));
-        quota.into_iter().chain(caches).chain([(total, "the cache".to_owned())]).min()
+        quota.into_iter().chain([(total, cache)]).min()
     }
 
     /// Returns the capacity and the number of the nodes that own data.

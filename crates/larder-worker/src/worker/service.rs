@@ -5,7 +5,7 @@ use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Cause, Extent, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
+    Attributes, Cause, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
     UnixMillis,
     attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
@@ -17,7 +17,7 @@ use larder_protocol::wire::{
         CacheOutcome, CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest,
         LeaveReport, ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply,
         PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
-        WholeFileRequest, WorkerReport,
+        WholeFile, WholeFileRequest, WorkerReport,
     },
     move_lock::NameGuard,
     prefetch::{PrefetchRequest, Prefetched},
@@ -35,7 +35,7 @@ use larder_protocol::wire::{
 };
 
 use super::Worker;
-use crate::Rule;
+use crate::{Rule, resident::disks};
 
 impl Worker {
     /// Tells the components that keep metadata fresh of a read. One that has not `opened` its file
@@ -69,7 +69,7 @@ impl ReadService for Worker {
         self.reader.count_repeated(&reads);
     }
 
-    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
+    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<WholeFile>> {
         self.reader.handle_whole(&request)
     }
 
@@ -184,6 +184,14 @@ impl LoadService for Worker {
 
     fn cache_capacity(&self) -> u64 {
         self.serving_capacity()
+    }
+
+    fn room_for_unread(&self) -> u64 {
+        disks::room_for_unread(&self.pages)
+    }
+
+    fn room_for_scan(&self, path: &Path, status: &FileStatus) -> Option<u64> {
+        self.trees.room_for_scan(&*self.mounts.get(&path.mount).ok()?, path, status)
     }
 
     fn charge(&self, path: Path, key: &str) {
@@ -336,6 +344,10 @@ impl AdminService for Worker {
 
     fn room(&self, request: RoomRequest<'_>) -> Option<(u64, String)> {
         self.room_for(request)
+    }
+
+    fn rules(&self) -> Vec<RuleReport> {
+        self.rules.current().by_length.iter().map(|it| it.report()).collect()
     }
 
     fn check_rule(&self, rule: &RuleReport) -> Result<()> {

@@ -205,9 +205,10 @@ impl PreconditionChecker {
             matches!(state, PathState::Present(it)
                 if it.version == expected.version && !(path == to && it.is_from_write()))
         };
-        if mount.storage.enforces_copy_source()
-            || (mount.storage.is_s3() && self.recent_answer(path).is_some_and(is_expected))
-        {
+        // A marker has no content that could differ, and the copy of a missing one fails.
+        let is_marker = expected.length == 0 && path.key.as_str().ends_with('/');
+        let is_known = || is_marker || self.recent_answer(path).is_some_and(is_expected);
+        if mount.storage.enforces_copy_source() || (mount.storage.is_s3() && is_known()) {
             return Ok(());
         }
         let found = mount.storage.foreground().stat(&path.key).await?.version;

@@ -128,7 +128,10 @@ pub(crate) async fn send(
 ) -> Result<PeerResponse> {
     let mount = path("").mount;
     let location_id = record(&options(HOUR)).location_id();
-    fixture.worker.handle_request(PeerRequest { mount, location_id, operation, cause: None }).await
+    fixture
+        .worker
+        .handle_request(PeerRequest { mount, location_id, operation, cause: None, payer: None })
+        .await
 }
 
 pub(crate) async fn tell_of_change(fixture: &WorkerFixture, key: &str) {

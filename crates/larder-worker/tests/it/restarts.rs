@@ -145,6 +145,7 @@ async fn crash_after_a_peer_notification_forces_revalidation() {
     let request = PeerOperation::Changed(vec![Key::new("other").unwrap()]);
     let envelope = PeerRequest {
         cause: None,
+        payer: None,
         mount: path("").mount,
         location_id: record.location_id(),
         operation: request,

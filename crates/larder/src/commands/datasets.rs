@@ -1,22 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder pins`, `larder rules`, and what `larder explain` says of a directory.
+//! `larder pins`, and what `larder explain` says of a directory.
 
 use std::path::Path;
 
 use larder_client::{
-    dataset::{DatasetReport, PinReport, RuleReport},
+    dataset::{DatasetReport, PinReport},
     zone::ZoneReport,
 };
-use larder_control::{DatasetBody, PathBody, StatusDocument};
+use larder_control::{DatasetBody, PathBody};
 use larder_core::ByteSize;
 use larder_server::{
     exit::CliResult,
     output::{self, Format},
 };
-use larder_worker::RulePath;
 
-use super::{display, history, server};
-use crate::cache_arguments::{FreshnessArgs, RulesCommand};
+use super::{display, server};
 
 pub(super) async fn fetch(
     state: &Path,
@@ -65,8 +63,9 @@ pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
 
 pub(super) async fn pins(state: &Path, release: Option<String>, format: Format) -> CliResult {
     if let Some(path) = release {
-        let pins: Vec<PinReport> =
+        let mut pins: Vec<PinReport> =
             server::post(state, "/v1/pins/release", &PathBody { path }).await?;
+        pins.dedup_by(|one, other| one.path == other.path);
         return pins.iter().try_for_each(|it| format.print(it, &format!("released {}", it.path)));
     }
     let pins: Vec<PinReport> = server::get(state, "/v1/pins", &[]).await?;
@@ -74,39 +73,6 @@ pub(super) async fn pins(state: &Path, release: Option<String>, format: Format) 
         output::message("larder: nothing is pinned; see `larder load --pin`");
     }
     pins.iter().try_for_each(|it| format.print(it, &describe_pin(it)))
-}
-
-pub(super) async fn rules(state: &Path, change: Option<RulesCommand>, format: Format) -> CliResult {
-    let normalize = |path: &str| path.parse::<RulePath>().map(|it| it.to_string());
-    match change {
-        Some(RulesCommand::Set(it)) => {
-            let rule = RuleReport {
-                path: normalize(&it.path)?,
-                cache: !it.no_cache,
-                pin_bytes: it.pin.map(|size| size.0),
-                quota_bytes: it.quota.map(|size| size.0),
-                names_priority: it.priority.is_some(),
-                priority: serde_json::from_value(it.priority.into()).unwrap_or_default(),
-                freshness: it.metadata.freshness.map(|freshness| freshness.0),
-                stale_if_error_s: it.metadata.stale_if_error.map(|limit| limit.0.as_secs()),
-                write_back: (it.write_back || it.no_write_back).then_some(it.write_back),
-                inherits: !it.no_inherit,
-                ttl_s: it.ttl.map(|ttl| ttl.0.as_secs()),
-                ..RuleReport::default()
-            };
-            server::post::<()>(state, "/v1/rules", &rule).await?;
-        }
-        Some(RulesCommand::Remove(it)) => {
-            server::post(state, "/v1/rules/remove", &PathBody { path: normalize(&it.path)? })
-                .await?
-        }
-        None => {}
-    }
-    let rules = history::best_effort(state, "1m").await?.rules;
-    match format {
-        Format::Json => rules.iter().try_for_each(output::json),
-        Format::Text => output::line(&display::rules(&rules, "CACHED, ALL NODES").to_string()),
-    }
 }
 
 /// Rounds down, so that 100% means that nothing is missing.
@@ -122,53 +88,12 @@ fn describe_zone(ZoneReport { name, is_reachable, cached, load_bytes }: &ZoneRep
     format!("zone       '{}': {state}", display::sanitize(name))
 }
 
-/// A rule that a command has changed, and what it was before.
-pub(super) struct RuleChange {
-    path: String,
-    before: Option<RuleReport>,
-}
-
-impl RuleChange {
-    pub(super) async fn undo(self, state: &Path) -> CliResult {
-        let Self { path, before } = self;
-        output::message(&format!(
-            "larder: undid the change to the rule {}",
-            display::sanitize(&path)
-        ));
-        match before {
-            Some(rule) => server::post::<()>(state, "/v1/rules", &rule).await?,
-            None => server::post(state, "/v1/rules/remove", &PathBody { path }).await?,
-        }
-        Ok(())
-    }
-}
-
-/// Sets these settings, if any, in the rule for a directory, and keeps its others.
-pub(super) async fn set_freshness(
-    state: &Path,
-    path: &str,
-    FreshnessArgs { freshness, stale_if_error }: FreshnessArgs,
-) -> CliResult<Option<RuleChange>> {
-    if freshness.is_none() && stale_if_error.is_none() {
-        return Ok(None);
-    }
-    let path = path.parse::<RulePath>()?.to_string();
-    let status: StatusDocument = server::get(state, "/v1/status", &[]).await?;
-    let mut rules = status.workers.into_iter().flat_map(|it| it.rules);
-    let before = rules.find(|it| it.path == path);
-    let before = before.map(|it| RuleReport { resident_bytes: 0, resident_files: 0, ..it });
-    let new =
-        || RuleReport { path: path.clone(), cache: true, inherits: true, ..RuleReport::default() };
-    let mut rule = before.clone().unwrap_or_else(new);
-    rule.freshness = freshness.map(|freshness| freshness.0).or(rule.freshness);
-    rule.stale_if_error_s = stale_if_error.map(|limit| limit.0.as_secs()).or(rule.stale_if_error_s);
-    server::post::<()>(state, "/v1/rules", &rule).await?;
-    output::message(&format!("larder: set the rule {}", display::rule(&rule)));
-    Ok(Some(RuleChange { path, before: before.filter(|it| it.is_cluster_wide) }))
-}
-
-fn describe_pin(PinReport { path, is_table, bytes, until, zones }: &PinReport) -> String {
+fn describe_pin(pin: &PinReport) -> String {
+    let PinReport { path, is_table, is_rule, bytes, until, zones, is_everywhere, share } = pin;
     let path = display::sanitize(path);
+    if *is_rule {
+        return format!("{path}, up to {}, by its rule", ByteSize(*bytes));
+    }
     let kind = if *is_table { " (a table)" } else { "" };
     let size = if *bytes > 0 { format!(", {},", ByteSize(*bytes)) } else { String::new() };
     let until = until.map_or("it is released".into(), display::timestamp);
@@ -178,5 +103,7 @@ fn describe_pin(PinReport { path, is_table, bytes, until, zones }: &PinReport) -
         [name] => format!(" in zone {name}"),
         names => format!(" in zones {}", names.join(", ")),
     };
-    format!("{path}{kind}{zones}{size} until {until}")
+    let nodes = if *is_everywhere { " on every node" } else { "" };
+    let team = share.as_ref().map(|it| format!(" for {}", display::sanitize(it)));
+    format!("{path}{kind}{}{nodes}{zones}{size} until {until}", team.unwrap_or_default())
 }

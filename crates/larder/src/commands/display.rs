@@ -78,6 +78,9 @@ pub(super) fn daily_cost(it: &RevalidationCost) -> String {
 /// Returns the advice that ends a cost of revalidation.
 pub(super) fn end_of_revalidation(it: &RevalidationCost) -> String {
     let path = shell_word(&sanitize(&it.path));
+    if it.has_changed {
+        return format!("files in {path} change; a longer freshness there would cost less");
+    }
     format!("if its files never change: larder load {path} --freshness immutable")
 }
 

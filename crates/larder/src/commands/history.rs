@@ -33,6 +33,7 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> CliResu
             "HITS",
             "STORE REQUESTS",
             "FROM STORE",
+            "COST",
             "SAVED",
             "COST AVOIDED",
         ]);
@@ -45,6 +46,7 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> CliResu
                 display::percent(it.hit_ratio()),
                 it.store_requests.to_string(),
                 ByteSize(it.store_bytes).to_string(),
+                display::cost(overview.has_prices.then_some(it.cost)),
                 ByteSize(it.saved_bytes).to_string(),
                 display::cost(overview.has_prices.then_some(it.saved_cost)),
             ]);

@@ -23,8 +23,11 @@ use larder_server::{
 };
 use serde_json::json;
 
-use super::{display, history, server};
-use crate::key_arguments::{KeyArgs, KeysCommand};
+use super::{
+    directory_policy::{Access, DirectoryRight, policy_of, rights_of},
+    display, history, server,
+};
+use crate::key_arguments::{KeyArgs, KeysCommand, SetKeyArgs};
 
 const PARTLY_APPLIED: &str =
     "the change was applied, and unreachable nodes will receive it when they are back";
@@ -32,10 +35,6 @@ const PARTLY_APPLIED: &str =
 const ROUTE: &str = "/v1/keys";
 /// Read limit for a policy file, larger than any valid policy.
 const READ_MAX: u64 = 1 << 20;
-/// The actions of `--read` and `--write`. The AWS CLI needs tags to copy a large file.
-const READ_ACTIONS: &str = "s3:GetObject s3:GetObjectTagging";
-const WRITE_ACTIONS: &str = "s3:GetObject s3:PutObject s3:DeleteObject s3:*ObjectTagging \
-                             s3:AbortMultipartUpload s3:ListMultipartUploadParts";
 
 pub(super) async fn run(state: &Path, command: KeysCommand, format: Format) -> CliResult {
     let known = async || server::get::<Vec<KeyReport>>(state, ROUTE, &[]).await;
@@ -48,9 +47,13 @@ pub(super) async fn run(state: &Path, command: KeysCommand, format: Format) -> C
         KeysCommand::Show { name } => return show(state, &known().await?, &name, format).await,
         KeysCommand::Add { key, credentials } => {
             let credentials = read_credentials(credentials)?;
-            vec![KeyChange { credentials, ..change_from_args(key, KeyOperation::Add)? }]
+            let rights = Some(named_rights(&key)?).filter(|it| !it.is_empty());
+            vec![KeyChange { credentials, ..change_from_args(key, rights, KeyOperation::Add)? }]
         }
-        KeysCommand::Set(key) => vec![change_from_args(key, KeyOperation::Set)?],
+        KeysCommand::Set(set) => {
+            let rights = changed_rights(&set, &known().await?)?;
+            vec![change_from_args(set.key, rights, KeyOperation::Set)?]
+        }
         KeysCommand::Remove { name } => vec![change(name, KeyOperation::Remove)],
         KeysCommand::Rotate { name, keep, credentials } => {
             let keep_s = u32::try_from(keep.0.as_secs()).unwrap_or(u32::MAX);
@@ -135,9 +138,13 @@ fn change(name: String, verb: KeyOperation) -> KeyChange {
     KeyChange { name, verb, ..KeyChange::default() }
 }
 
-fn change_from_args(key: KeyArgs, verb: KeyOperation) -> Result<KeyChange> {
+fn change_from_args(
+    key: KeyArgs,
+    rights: Option<Vec<DirectoryRight>>,
+    verb: KeyOperation,
+) -> Result<KeyChange> {
     Ok(KeyChange {
-        policy: key.policy.as_deref().map(read).transpose()?.or(directory_policy(&key)?),
+        policy: key.policy.as_deref().map(read).transpose()?.or(rights.as_deref().map(policy_of)),
         requests_per_second: key.requests_per_second,
         bytes_per_second: key.bytes_per_second.map(|rate| rate.0),
         cache_bytes: key.cache.or(key.share).map(|size| size.0),
@@ -147,28 +154,53 @@ fn change_from_args(key: KeyArgs, verb: KeyOperation) -> Result<KeyChange> {
     })
 }
 
-/// Returns the policy that `--read` and `--write` describe, if either is given.
-fn directory_policy(key: &KeyArgs) -> Result<Option<String>> {
-    let mut statements = Vec::new();
-    let reads = key.read.iter().map(|it| (it, READ_ACTIONS));
-    for (path, actions) in reads.chain(key.write.iter().map(|it| (it, WRITE_ACTIONS))) {
-        if path.contains(['*', '?']) {
-            return Err(Error::invalid(format!("{path}: name a directory, without wildcards")));
-        }
-        let path: larder_core::Path = format!("{}/*", path.trim_end_matches('/')).parse()?;
-        let bucket = format!("arn:aws:s3:::{}", path.mount);
-        let prefix = path.key.as_str().replace('$', "${$}");
-        let actions = Vec::from_iter(actions.split(' '));
-        let files = format!("{bucket}/{prefix}");
-        let mut list = json!({ "Effect": "Allow", "Action": "s3:ListBucket", "Resource": bucket });
-        if prefix != "*" {
-            list["Condition"] = json!({ "StringLike": { "s3:prefix": prefix } });
-        }
-        statements.push(json!({ "Effect": "Allow", "Action": actions, "Resource": files }));
-        statements.push(list);
+/// Returns the rights that `--read` and `--write` name.
+fn named_rights(key: &KeyArgs) -> Result<Vec<DirectoryRight>> {
+    let reads = key.read.iter().map(|it| DirectoryRight::new(Access::Read, it));
+    reads.chain(key.write.iter().map(|it| DirectoryRight::new(Access::Write, it))).collect()
+}
+
+/// Returns the rights of a key after `keys set`; `None` if the command does not change them.
+///
+/// Fails if the flags leave open whether the key keeps its other rights.
+fn changed_rights(set: &SetKeyArgs, known: &[KeyReport]) -> Result<Option<Vec<DirectoryRight>>> {
+    let SetKeyArgs { key, add, only, revoke } = set;
+    let named = named_rights(key)?;
+    if named.is_empty() && revoke.is_empty() {
+        return Ok(None);
     }
-    let policy = json!({ "Version": "2012-10-17", "Statement": statements });
-    Ok((!statements.is_empty()).then(|| policy.to_string()))
+    let name = &key.name;
+    let policy = known.iter().find(|it| it.name == *name).and_then(|it| it.policy.as_ref());
+    let Some(policy) = policy.filter(|_| !only) else { return Ok(Some(named)) };
+    let mut rights = rights_of(policy).ok_or_else(|| {
+        Error::invalid(format!(
+            "{name} has a policy of its own; change it with --policy FILE, or replace it by adding \
+             --only"
+        ))
+    })?;
+    for directory in revoke {
+        let revoked = DirectoryRight::new(Access::Read, directory)?;
+        if rights.extract_if(.., |it| revoked.contains(it)).count() == 0 {
+            return Err(Error::invalid(format!(
+                "{name} was given nothing at or below {directory}"
+            )));
+        }
+        if let Some(wider) = rights.iter().find(|it| it.contains(&revoked)) {
+            return Err(Error::invalid(format!("{name} would still reach {directory} by {wider}")));
+        }
+    }
+    rights.retain(|old| !named.iter().any(|it| it.includes(old)));
+    if !rights.is_empty() && !add && revoke.is_empty() {
+        return Err(Error::invalid(format!(
+            "{name} also has {}; add --add to keep that, or --only to take it away",
+            describe_rights(&rights)
+        )));
+    }
+    Ok(Some([rights, named].concat()))
+}
+
+fn describe_rights(rights: &[DirectoryRight]) -> String {
+    display::sanitize(&Vec::from_iter(rights.iter().map(ToString::to_string)).join(" "))
 }
 
 fn read(file: &Path) -> Result<String> {
@@ -252,7 +284,9 @@ fn print_key(key: &KeyReport, format: Format) -> CliResult {
     }
     let changed = display::timestamp(key.changed);
     let limits = limits(key);
-    output::line(format!("{name:20} {id}  changed {changed}  {limits}").trim_end())
+    let rights = describe_rights(&key.policy.as_ref().and_then(rights_of).unwrap_or_default());
+    let settings = Vec::from_iter([rights, limits].into_iter().filter(|it| !it.is_empty()));
+    output::line(format!("{name:20} {id}  changed {changed}  {}", settings.join("  ")).trim_end())
 }
 
 fn limits(KeyReport { limits, .. }: &KeyReport) -> String {

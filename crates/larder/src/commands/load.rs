@@ -28,7 +28,7 @@ pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> CliR
     // The rule comes first, because it applies only to metadata that is fetched after it.
     let change = match choose.dry_run {
         true => None,
-        false => super::datasets::set_freshness(state, &path, options.metadata).await?,
+        false => super::rules::set_freshness(state, &path, options.metadata).await?,
     };
     (choose.table, choose.pin_seconds, choose.share) = (table, pin_seconds, options.key);
     choose.zones = options.zones;

@@ -14,6 +14,7 @@ mod config_show;
 mod cp;
 mod csi;
 mod datasets;
+mod directory_policy;
 mod display;
 mod doctor;
 pub(crate) mod drop_names;
@@ -42,6 +43,7 @@ mod purge;
 mod put;
 mod reload;
 mod restart;
+mod rules;
 mod server;
 mod single_file;
 mod skipped;
@@ -167,7 +169,7 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
         Command::Keys(subcommand) => block_on(keys::run(&state()?, subcommand, format)),
         Command::Purge(args) => block_on(purge::run(&state()?, &args, format)),
         Command::Pins(it) => block_on(datasets::pins(&state()?, it.release, format)),
-        Command::Rules { change } => block_on(datasets::rules(&state()?, change, format)),
+        Command::Rules { change } => block_on(rules::run(&state()?, change, format)),
         Command::Explain(it) if it.key.is_some() => {
             block_on(explain::permissions(&state()?, &it, format))
         }
@@ -180,8 +182,11 @@ fn start(mut effective: EffectiveConfig, options: &Up, format: Format) -> CliRes
         return block_on(up::preflight(&effective, predecessor));
     }
     effective.claim_state().map_err(|error| CliError::from_location_error(&error))?;
-    if options.detach && !options.detached {
-        return block_on(up::detach::run(&effective.state, format));
+    if !options.detached {
+        up::bring_back(&effective, options)?;
+        if options.detach {
+            return block_on(up::detach::run(&effective, format));
+        }
     }
     up::run(effective, options, format)
 }

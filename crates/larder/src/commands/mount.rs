@@ -106,7 +106,7 @@ fn print_list(mounts: &[MountListing], format: Format) -> CliResult {
         let settings = mount.settings.iter().filter(|(name, _)| *name != "writable");
         let settings: Vec<_> = settings.map(|(name, it)| format!("{name}={}", text(it))).collect();
         let access = if mount.writable { "writable" } else { "read-only" };
-        let hidden = if mount.overrides_command { " (overrides a command)" } else { "" };
+        let hidden = if mount.overrides_cluster { " (overrides the cluster's)" } else { "" };
         let origin = format!("{}{hidden}", text(&json!(mount.origin)));
         let cells = [mount.name.as_str(), &mount.uri, access, &origin, &settings.join(" ")];
         table.add_row(cells.map(display::sanitize));

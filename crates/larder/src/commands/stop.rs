@@ -29,11 +29,17 @@ use crate::stop_arguments::StopArgs;
 const INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for files that are being closed.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long to wait for the successor of a server that has died.
+const RELAUNCH_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long a forced stop waits before it kills the server.
 const FORCED_WAIT_MAX: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(state: &Path, arguments: &StopArgs) -> CliResult {
-    let pid = match ControlClient::connect(state).await {
+    let connected = connect_after_relaunch(state).await;
+    if arguments.force {
+        larder_keeper::cancel_relaunch(state);
+    }
+    let pid = match connected {
         Ok(control) => control.pid(),
         Err(ControlError::NotRunning(_)) if larder_keeper::is_holding(state) => {
             return release_keeper(state, arguments);
@@ -64,6 +70,21 @@ pub(super) async fn run(state: &Path, arguments: &StopArgs) -> CliResult {
         checked => checked?,
     }
     Ok(())
+}
+
+/// Connects to the server. If that has just died, waits for the keeper to replace it.
+async fn connect_after_relaunch(state: &Path) -> Result<ControlClient, ControlError> {
+    let clock = Clock::system();
+    loop {
+        match ControlClient::connect(state).await {
+            Err(ControlError::NotRunning(_))
+                if clock.elapsed() < RELAUNCH_WAIT_MAX && larder_keeper::relaunches(state) =>
+            {
+                clock.sleep(INTERVAL).await;
+            }
+            connected => return connected,
+        }
+    }
 }
 
 /// Fails if a server that has exited has left changes that the stores lack.
@@ -111,7 +132,9 @@ async fn save_files(state: &Path) -> CliResult {
 
 /// Waits for the files that programs have closed. [`check_nothing_lost`] covers the lost ones.
 pub(super) async fn flush(state: &Path) -> CliResult {
-    let post = async |body| server::post_long_running(state, "/v1/flush", &body).await;
+    let post = async |body| {
+        connect_after_relaunch(state).await?.post_long_running("/v1/flush", &body).await
+    };
     match post(serde_json::json!({ "before_stop": true })).await {
         // A new binary must be able to stop the server that it replaces.
         Err(ControlError::Error(error)) if error.kind() == ErrorKind::Invalid => {

@@ -38,10 +38,11 @@ pub(crate) fn resolve_patterns(
     }
 }
 
-/// Returns whether a list has full paths for the server to resolve. If not, turns it into keys.
+/// Returns whether a list has full paths or directories for the server to resolve. If not, turns it
+/// into keys.
 pub(crate) fn resolve_list(names: &mut [String]) -> bool {
     names.iter_mut().for_each(resolve_parent);
-    if names.iter().any(|name| may_be_full_path(name)) {
+    if names.iter().any(|name| may_be_full_path(name) || name.ends_with('/')) {
         return true;
     }
     for name in names {

@@ -2,21 +2,21 @@
 //! Rewrites path arguments to `/mount/key` before a command runs, so that commands also accept
 //! `s3://mount/key`, a mount's store URI, and paths under the FUSE mount point.
 //!
-//! This module selects the arguments that are paths, `resolver` decides what each path means, and
-//! `namespace` maps URIs to mounts. An argument that is already valid keeps its meaning.
+//! This module selects the arguments that are paths, and `resolver` decides what each path means.
+//! An argument that is already valid keeps its meaning.
 
 pub(crate) mod filters;
-mod namespace;
 mod resolver;
 
 use larder_control::StatusDocument;
 use larder_core::{MountName, SnapshotName};
-use larder_server::exit::CliResult;
+use larder_server::exit::{CliError, CliResult};
 
 use crate::{
     arguments::{Command, Copy, Explain, Free, Load, PathArg, Purge, Sync, Verify},
     cache_arguments::RulesCommand::{Remove, Set},
     job_arguments::JobArgs,
+    key_arguments::{KeyArgs, KeysCommand},
     snapshot_arguments::SnapshotCommand,
     table_arguments::LoadArgs,
 };
@@ -67,6 +67,8 @@ pub(crate) fn resolve(
         Command::Pins(it) => it.release.iter_mut().try_for_each(|it| resolver.larder_path(it)),
         Command::Rules { change: Some(Set(it)) } => resolver.larder_path(&mut it.path),
         Command::Snapshot(it) => snapshot(resolver, it),
+        Command::Keys(KeysCommand::Add { key, .. }) => directories(resolver, key, &mut []),
+        Command::Keys(KeysCommand::Set(it)) => directories(resolver, &mut it.key, &mut it.revoke),
         Command::Up(_)
         | Command::Stop(_)
         | Command::Status { .. }
@@ -91,6 +93,21 @@ pub(crate) fn resolve(
     }
 }
 
+fn directories(resolver: &mut Resolver, key: &mut KeyArgs, revoked: &mut [String]) -> CliResult {
+    for path in key.read.iter_mut().chain(&mut key.write) {
+        resolver.larder_path(path)?;
+        let mount = first_name(path);
+        let is_name = MountName::from_user_input(mount).is_ok();
+        if is_name && !key.allow_unknown_mounts && !resolver.namespace()?.has_mount(mount) {
+            return Err(CliError::usage(format!(
+                "{path} can match nothing, because there is no mount {mount}; correct it, or add \
+                 --allow-unknown-mounts"
+            )));
+        }
+    }
+    revoked.iter_mut().try_for_each(|it| resolver.larder_path(it))
+}
+
 fn is_destructive(command: &Command) -> bool {
     matches!(
         command,
@@ -98,6 +115,7 @@ fn is_destructive(command: &Command) -> bool {
             | Command::Mv(_)
             | Command::Sync(Sync { delete: true, .. })
             | Command::Purge(_)
+            | Command::Keys(_)
             | Command::Snapshot(SnapshotCommand::Restore { .. })
     )
 }

@@ -10,13 +10,12 @@ use std::{
 };
 
 use larder_control::StatusDocument;
+use larder_jobs::Namespace;
 use larder_server::{
     exit::{CliError, CliResult},
     machine::larder_mount_point,
     output,
 };
-
-use super::namespace::Namespace;
 
 pub(super) const FILE: &str = "file://";
 
@@ -25,7 +24,7 @@ pub(super) struct Resolver<'a> {
     status: &'a dyn Fn() -> CliResult<StatusDocument>,
     /// Fetched on first use.
     namespace: Option<Namespace>,
-    /// Whether the command removes data, so that it refuses an ambiguous path.
+    /// Whether the command removes data or grants rights, so that it refuses an ambiguous path.
     is_destructive: bool,
     /// Whether a bare name has been read as relative to the working directory.
     has_relative_name: bool,
@@ -179,7 +178,7 @@ impl<'a> Resolver<'a> {
     fn explicitly_local(&mut self, text: &str) -> CliResult<String> {
         match self.under_mount_point(text)? {
             Some(path) => Ok(path),
-            None if text.starts_with(FILE) => self.namespace()?.path_of_uri(text),
+            None if text.starts_with(FILE) => Ok(self.namespace()?.path_of_uri(text)?),
             None => Err(CliError::usage(format!(
                 "{text} is not under Larder's mount point; write the path as /MOUNT/KEY"
             ))),
@@ -241,10 +240,13 @@ impl<'a> Resolver<'a> {
         Ok(Some(own.larder_path(below) + if is_directory { "/" } else { "" }))
     }
 
-    fn namespace(&mut self) -> CliResult<&Namespace> {
+    pub(super) fn namespace(&mut self) -> CliResult<&Namespace> {
         let namespace = match self.namespace.take() {
             Some(namespace) => namespace,
-            None => (self.status)()?.into(),
+            None => {
+                let status = (self.status)()?;
+                Namespace::new(&status.mounts, status.mount_point())
+            }
         };
         Ok(self.namespace.insert(namespace))
     }

@@ -5,17 +5,20 @@
 //! pending uploads. Another store on that mount point must not find that cache or those uploads.
 
 use std::{
+    collections::BTreeSet,
     env,
     path::{Path, PathBuf},
 };
 
 use larder_control::socket_path;
 use larder_core::{FileId, MountName, Result};
+use larder_fuse::MountLine;
 use larder_server::{
     effective::EffectiveConfig,
     exit::{CliError, CliResult, Exit},
     global_arguments::{ArgSources, GlobalArgs},
     machine::{is_in_user_namespace, larder_mount_point},
+    state::lock_holder,
     state_location::MachineDirectory,
 };
 
@@ -57,20 +60,31 @@ pub(super) fn mount_name(point: &Path) -> MountName {
 /// Points `global` at the server of a standalone mount, if the command is meant for one.
 ///
 /// That is so if `--state` or `stop` names its directory. If the user has no other server, it is
-/// enough that an argument or the working directory is on the mount.
+/// enough that an argument or the working directory is on the mount, or that it is the only one.
 pub(crate) fn select_server(
     global: &mut GlobalArgs,
     command: &Command,
     sources: &ArgSources,
 ) -> CliResult {
     let selected = match (command, &global.state) {
+        // Such an `up` brings a node back, as the advice after a crash says.
+        (Command::Up(_), None) if is_bare_up() && !has_other_node(global, sources) => {
+            only_state().filter(|it| lock_holder(it).is_none())
+        }
+        (Command::Up(_), Some(named)) => state_of_mounted(named),
         (Command::Up(_) | Command::Keep(_) | Command::Csi(_), _) => None,
         (Command::Mount(it), _) if !it.is_change() => None,
         (Command::Stop(it), _) if let Some(directory) = &it.directory => {
             Some(state_of_mounted(directory).ok_or_else(|| not_mounted(directory))?)
         }
         (_, Some(named)) => state_of_mounted(named),
-        (_, None) => implied_state().filter(|_| !has_other_server(global, sources)),
+        // These also describe a server that has yet to start.
+        (Command::Config(_) | Command::Doctor(_), None) => {
+            implied_state().filter(|_| !has_other_server(global, sources))
+        }
+        (_, None) => {
+            implied_state().or_else(only_state).filter(|_| !has_other_server(global, sources))
+        }
     };
     if selected.is_some() {
         global.state = selected;
@@ -87,9 +101,26 @@ fn implied_state() -> Option<PathBuf> {
         .find_map(|argument| state_of_mounted(&larder_mount_point(&paths::absolute(&argument)?)?))
 }
 
+/// Returns the state directory of this user's standalone mount, if there is exactly one.
+fn only_state() -> Option<PathBuf> {
+    let mounts = larder_fuse::mount_table().ok()?.into_iter().filter(MountLine::is_larder);
+    let mut states = BTreeSet::from_iter(mounts.filter_map(|it| state_of_mounted(&it.point)));
+    states.pop_first().filter(|_| states.is_empty())
+}
+
 fn has_other_server(global: &GlobalArgs, sources: &ArgSources) -> bool {
     let effective = EffectiveConfig::load(global, None, sources).map(EffectiveConfig::or_service);
     global.config.is_some() || effective.is_ok_and(|it| socket_path(&it.state).exists())
+}
+
+/// Returns whether the user has the configuration or the state directory of a main server.
+fn has_other_node(global: &GlobalArgs, sources: &ArgSources) -> bool {
+    let effective = EffectiveConfig::load(global, None, sources);
+    effective.ok().is_none_or(|it| it.file.is_some() || it.state.exists())
+}
+
+fn is_bare_up() -> bool {
+    env::args_os().skip(1).all(|it| matches!(it.to_str(), Some("up" | "-d" | "--detach")))
 }
 
 fn not_mounted(directory: &Path) -> CliError {

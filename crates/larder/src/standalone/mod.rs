@@ -7,8 +7,10 @@
 //! stops when it is unmounted.
 //!
 //! `system_mount` has the conventions of mount(8), `options` turns mount options into flags of
-//! `up`, and `location` finds the state directory of a mount point. `start` puts them together.
+//! `up`, `hints` knows the options of other programs, and `location` finds the state directory of a
+//! mount point. `start` puts them together.
 
+mod hints;
 mod location;
 mod options;
 mod start;

@@ -3,12 +3,18 @@
 //!
 //! An option that cannot be honoured is an error, unless ignoring it is harmless.
 
-use std::path::{self, PathBuf};
+use std::{path::PathBuf, process::Command};
 
 use larder_core::{Error, Result};
 use larder_mounts::parse_mount_setting;
-use larder_server::config::Config;
+use larder_server::{
+    cache_argument::CacheArgument,
+    config::{Config, absolute_path},
+    output,
+};
 use larder_settings::nearest;
+
+use super::hints::{hint_for, means_read_only};
 
 /// Options that mount(8) or systemd act on, that are always in effect, or that only lift a
 /// restriction or tune what Larder does not do.
@@ -92,9 +98,14 @@ impl MountOptions {
             };
             let is_known =
                 options.add(name, value).map_err(|it| it.context(format!("option {name}")))?;
-            if !is_known && unknown == UnknownOptions::Refuse {
+            if !is_known && (unknown == UnknownOptions::Refuse || means_read_only(name)) {
                 return Err(unknown_option(name));
+            } else if !is_known {
+                output::warning(format!("ignoring an {}", unknown_option(name)));
             }
+        }
+        if options.is_read_only && options.has_write_back {
+            return Err(Error::invalid("the options ro and write_back contradict each other"));
         }
         Ok(options)
     }
@@ -112,21 +123,28 @@ impl MountOptions {
             "bg" | "fg" => self.tolerates_outage = name == "bg",
             "write_back" => self.has_write_back = true,
             "allow_other" => self.set_flag("--allow-other", None),
-            "uid" | "gid" => {
-                let id: u32 =
-                    required()?.parse().map_err(|_| Error::invalid("expected a number"))?;
-                self.set_flag(&format!("--fuse-{name}"), Some(&id.to_string()));
-            }
+            "uid" => self.set_flag("--fuse-uid", Some(&numeric_id("passwd", required()?)?)),
+            "gid" => self.set_flag("--fuse-gid", Some(&numeric_id("group", required()?)?)),
             "log" | "s3" | "http" => self.set_flag(&format!("--{name}"), Some(required()?)),
-            "cache" => self.flags.push(format!("--cache={}", absolute(required()?)?.display())),
-            "config" => self.config = Some(absolute(required()?)?),
-            "state" => self.state = Some(absolute(required()?)?),
+            "cache" => {
+                self.flags.push(format!("--cache={}", required()?.parse::<CacheArgument>()?))
+            }
+            "config" => self.config = Some(absolute_path(required()?)?.into()),
+            "state" => self.state = Some(absolute_path(required()?)?.into()),
             "remount" => return Err(Error::invalid("unmount the directory and mount it again")),
             _ if mount_settings().any(|it| it == name) => {
                 let (_, value) =
                     parse_mount_setting(&format!("{name}={}", value.unwrap_or("true")))?;
                 let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-                self.flags.push(format!("--set={name}={text}"));
+                let is_path = Config::mount_field(name).is_some_and(|it| it.is_path);
+                let text = if is_path { absolute_path(&text)? } else { text };
+                match name {
+                    "writable" if self.is_read_only && text != "false" => {
+                        return Err(Error::invalid("it contradicts the option ro"));
+                    }
+                    "writable" => self.is_read_only = text == "false",
+                    _ => self.flags.push(format!("--set={name}={text}")),
+                }
             }
             _ => return Ok(false),
         }
@@ -145,7 +163,7 @@ impl MountOptions {
 }
 
 fn is_switch(name: &str) -> bool {
-    matches!(name, "ro" | "rw" | "exec" | "noexec" | "write_back" | "allow_other")
+    matches!(name, "ro" | "rw" | "exec" | "noexec" | "bg" | "fg" | "write_back" | "allow_other")
 }
 
 /// Splits a list at the commas that are not in double quotes.
@@ -160,25 +178,27 @@ fn split(list: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the names of the settings of a mount that the arguments do not determine.
 fn mount_settings() -> impl Iterator<Item = &'static str> + Clone {
-    let sections = Config::SECTIONS.iter().filter(|it| it.name == "mount");
-    let names = sections.flat_map(|it| it.fields).map(|it| it.name);
-    names.filter(|it| !matches!(*it, "name" | "uri" | "writable"))
+    Config::mount_fields().iter().map(|it| it.name).filter(|it| !matches!(*it, "name" | "uri"))
 }
 
-/// Makes a path absolute, because the server runs in `/`. No shell expands `~` within a list.
-fn absolute(text: &str) -> Result<PathBuf> {
-    let in_home = text.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
-    in_home.map_or_else(|| path::absolute(text), Ok).map_err(|it| Error::invalid(it.to_string()))
+/// Returns the number of a user or a group. getent(1) asks the directory services of the machine,
+/// which a static binary can't.
+fn numeric_id(database: &str, text: &str) -> Result<String> {
+    if let Ok(id) = text.parse::<u32>() {
+        return Ok(id.to_string());
+    }
+    let found = Command::new("getent").args(["--", database, text]).output();
+    let found =
+        found.map_err(|it| Error::invalid(format!("cannot run getent: {it}; give a number")))?;
+    let id = String::from_utf8_lossy(&found.stdout).split(':').nth(2).map(str::to_owned);
+    id.ok_or_else(|| Error::invalid(format!("'{text}' is neither a number nor a known name")))
 }
 
 fn unknown_option(name: &str) -> Error {
-    let hint = match (name, nearest(name, OWN.into_iter().chain(mount_settings()))) {
-        ("umask" | "file_mode" | "dir_mode" | "mp_umask", _) => {
-            "Larder stores each file's mode, so use uid, gid and chmod".to_owned()
-        }
-        ("url", _) => "did you mean 'endpoint'?".to_owned(),
-        (_, Some(near)) => format!("did you mean '{near}'?"),
-        (_, None) => "`larder mount --help` lists the options".to_owned(),
+    let hint = match (hint_for(name), nearest(name, OWN.into_iter().chain(mount_settings()))) {
+        (Some(hint), _) => hint.to_owned(),
+        (None, Some(near)) => format!("did you mean '{near}'?"),
+        (None, None) => "`larder mount --help` lists the options".to_owned(),
     };
     Error::invalid(format!("unknown mount option '{name}'; {hint}"))
 }
@@ -203,6 +223,8 @@ mod tests {
         let expected =
             ["--set=anonymous=true", "--set=freshness=5min", "--fuse-uid=2", "--cache=/fast:80%"];
         assert_eq!(options.flags, expected);
+        assert_eq!(parse("gid=root,cache=1GiB").unwrap().flags, ["--fuse-gid=0", "--cache=1GiB"]);
+        assert!(parse("writable=false").unwrap().is_read_only);
     }
 
     #[test]
@@ -212,7 +234,13 @@ mod tests {
             ("umask=077", "chmod"),
             ("sync", "unknown mount option"),
             ("ro=false", "takes no value"),
-            ("uid=ana", "expected a number"),
+            ("bg=false", "takes no value"),
+            ("uid=no-such-user", "nor a known name"),
+            ("ro,write_back", "contradict"),
+            ("ro,writable", "contradict"),
+            ("use_cache=/tmp", "write cache=DIR"),
+            ("vfs-cache-max-size=1G", "write cache=SIZE"),
+            ("cache=none", "give a size"),
             ("cache", "cache=VALUE"),
             ("freshness=soon", "not a duration"),
             ("remount,ro", "mount it again"),
@@ -221,5 +249,6 @@ mod tests {
             assert!(message.contains(remedy), "{list}: {message}");
         }
         assert!(MountOptions::parse(&["umask=077".into()], UnknownOptions::Ignore).is_ok());
+        assert!(MountOptions::parse(&["readonly".into()], UnknownOptions::Ignore).is_err());
     }
 }

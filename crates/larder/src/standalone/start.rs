@@ -2,7 +2,7 @@
 //! Starts the server of a standalone mount.
 
 use std::{
-    env,
+    env, fs,
     path::{self, Path},
     process::Command,
     time::Duration,
@@ -68,7 +68,19 @@ pub(crate) async fn mount(
     command.arg("--state").arg(&state);
     detach::start(command, &state, Echo::Problems).await?;
     system_mount::register_for_unmount(&source, &point);
+    if !options.tolerates_outage {
+        note_if_empty(&source, &point);
+    }
     Ok(())
+}
+
+/// A store has no way to tell a mistyped prefix from a new one.
+fn note_if_empty(source: &str, point: &Path) {
+    let has_prefix =
+        source.split_once("://").is_some_and(|(_, it)| it.trim_matches('/').contains('/'));
+    if has_prefix && fs::read_dir(point).is_ok_and(|mut it| it.next().is_none()) {
+        output::message(&format!("larder: note: {source} has no files; check its spelling"));
+    }
 }
 
 /// Returns the `larder up` that serves `uri` at `point`, without its state directory.
@@ -101,7 +113,7 @@ fn server_command(uri: &str, point: &Path, options: &MountOptions) -> Result<Com
     if env::var_os("PATH").is_none() {
         command.env("PATH", DEFAULT_PATH);
     }
-    command.env_remove("NOTIFY_SOCKET").current_dir("/");
+    command.env_remove("NOTIFY_SOCKET");
     Ok(command)
 }
 

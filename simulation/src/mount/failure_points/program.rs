@@ -153,7 +153,8 @@ impl Author {
                 self.finish(Call::Close(0));
             }
             Action::Chmod => {
-                let (name, mode) = (self.file(), pick(&self.random, &[0o600, 0o755]));
+                let name = self.file();
+                let mode = pick(&self.random, &[0o600, 0o755]);
                 self.object(name).mode = mode;
                 self.finish(Call::Chmod(name, mode));
             }

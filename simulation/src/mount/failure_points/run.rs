@@ -309,11 +309,9 @@ impl Run {
 
     fn check_kept(&mut self, stored: &Tree, must_keep: bool) -> Checked {
         let kept = list_kept(&self.cluster.nodes[0].staging);
-        // On a full disk, the record of an open file may have missed the rename of its directory.
-        let was_full = self.case.fault.is_at_write() && self.has_failed();
         let has_directory = |origin: &KeptOrigin| {
             let directory = directory_part(origin.path.key.as_str());
-            directory.is_empty() || stored.contains_key(directory) || was_full
+            directory.is_empty() || stored.contains_key(directory)
         };
         let kept_max = usize::from(self.unfinished != Unfinished::Nothing);
         if !(usize::from(must_keep)..=kept_max).contains(&kept.len())

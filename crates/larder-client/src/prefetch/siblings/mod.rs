@@ -1,23 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Prefetch for directories of small files.
+//! Prefetch for programs that read files in order.
 //!
-//! A program that scans a directory reads one small file after another, and would wait for the
-//! store each time. `predictor` determines which files come next. They are loaded in the
-//! background, and a read of one joins its fetch. The order comes from listings that the directory
-//! tree has already fetched; this module never requests one.
+//! A scan reads one file after another, and would wait for the store each time. `predictor`
+//! determines which files come next. They are loaded in the background, and a read of one joins its
+//! fetch. That happens on the reader's node, which sees the whole scan. An owner would see only its
+//! part, and so start later the larger the cluster is.
+//!
+//! The order comes from the listings that the directory tree has already fetched, which this module
+//! keeps. `trees` finds it for the scans that those don't explain.
 //!
 //! Locking: one lock guards all state, and is held while a single directory is examined.
 
 mod predictor;
+mod trees;
 
 use std::sync::Arc;
 
-use larder_core::{Key, Path, Result};
-use larder_protocol::wire::message::{ListPage, ListStart, LoadReply};
+use larder_core::{Key, Path};
+use larder_protocol::wire::message::{ListPage, ListStart};
 use parking_lot::Mutex;
 
-pub(super) use self::predictor::PrefetchLimits;
-use self::predictor::{PrefetchOutcome, ScanPredictor, SiblingFile};
+use self::predictor::{ScanPredictor, SiblingFile};
+pub(super) use self::{
+    predictor::{PrefetchLimits, PrefetchOutcome, Reach},
+    trees::{DueListing, FirstRead, LoadCount, ScanStep, TreeScans, ancestors},
+};
 use crate::names;
 
 /// Maximum directories tracked; a new one replaces the least recently used.
@@ -97,6 +104,11 @@ impl SiblingPrefetcher {
         }
     }
 
+    /// Returns whether a file was prefetched, or would have been if the cache kept such files.
+    pub(super) fn has_predicted(&self, path: &Path) -> bool {
+        self.0.lock().predictor(path).is_some_and(|it| it.is_paused() || it.expects(&path.key))
+    }
+
     /// Records a read of a file and returns the files to prefetch.
     pub(super) fn record_read(
         &self,
@@ -113,15 +125,10 @@ impl SiblingPrefetcher {
     }
 
     /// Records the result of a file prefetch.
-    pub(crate) fn record_outcome(&self, path: &Path, reply: &Result<LoadReply>) {
-        let mut state = self.0.lock();
-        let (Some(predictor), Ok(reply)) = (state.predictor(path), reply) else { return };
-        let outcome = match reply {
-            LoadReply { not_kept_bytes: 1.., .. } => PrefetchOutcome::NotCached,
-            LoadReply { fetched_bytes: 0, .. } => PrefetchOutcome::AlreadyCached,
-            LoadReply { .. } => PrefetchOutcome::Fetched,
-        };
-        predictor.record_outcome(&path.key, outcome);
+    pub(super) fn record_outcome(&self, path: &Path, outcome: PrefetchOutcome) {
+        if let Some(predictor) = self.0.lock().predictor(path) {
+            predictor.record_outcome(&path.key, outcome);
+        }
     }
 }
 

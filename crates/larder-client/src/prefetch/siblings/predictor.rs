@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Predicts which files of a directory will be read next.
+//! Predicts which of the files in a listing will be read next.
 //!
 //! Programs scan a directory by name or, like `cp -r`, by inode number. Several readers may share
 //! one scan, so readers are not tracked individually. Instead, when a file is opened, the files
 //! that precede it in each order are examined. If they were opened recently and in sequence, the
 //! files that follow it are prefetched. The longer this run, the more files are prefetched.
-//! Otherwise nothing is predicted, so random readers get only what they request.
+//! Otherwise nothing is predicted, so random readers get only what they request. A run may also
+//! take every n-th file, as one rank of a job does.
 //!
 //! In a tree of small directories, a run that reaches the end of one directory carries over to the
 //! next. This module does no I/O.
@@ -25,10 +26,13 @@ const GROWTH_BYTES: u64 = 4;
 /// Lower bound of the byte limit for prefetch, which applies when the files opened so far are very
 /// small.
 const BYTES_MIN: u64 = 256 << 10;
-/// Maximum bytes prefetched for one run.
+/// Maximum bytes prefetched for one run in a directory.
 const BYTES_MAX: u64 = 8 << 20;
-/// Files larger than this are not prefetched.
+/// Larger files are not prefetched for such a run.
 const SMALL: u64 = 1 << 20;
+/// The greatest distance between the files of a run that skips some, and the fewest files in it.
+const STRIDE_MAX: usize = 64;
+const STRIDED_RUN_MIN: usize = 8;
 /// Maximum number of readers assumed to share one scan.
 const READERS: u32 = 8;
 /// How many positions out of order a file may be opened and still count as part of a sequential
@@ -42,12 +46,12 @@ const RECENT_OPENS: u32 = 256;
 /// After a wasted prefetch, prefetching pauses for this many opens.
 const PAUSE: u32 = 256;
 
-/// A file of a directory.
+/// A listed file.
 #[derive(Debug, Clone)]
 pub(crate) struct SiblingFile {
     pub(crate) key: Key,
     pub(crate) length: u64,
-    /// The inode number in the directory tree.
+    /// The inode number in the directory tree, or 0 if only the order of the keys counts.
     pub(crate) number: u64,
 }
 
@@ -88,6 +92,8 @@ struct ScanOrder {
 struct Streak {
     files: usize,
     bytes: u64,
+    /// The distance between its files in the scan order.
+    stride: usize,
 }
 
 /// The result of a file prefetch.
@@ -106,9 +112,24 @@ pub(crate) struct PrefetchLimits {
     pub(crate) files: usize,
     /// Maximum bytes prefetched ahead of one sequential scan, including fetches in flight.
     pub(crate) bytes: u64,
+    pub(crate) reach: Reach,
 }
 
-/// Predicts reads among the files of a directory, or of the part that has been listed.
+/// How far the evidence for a scan justifies going ahead of it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reach {
+    pub(crate) files: usize,
+    pub(crate) bytes: u64,
+    /// The length of the longest file that is prefetched.
+    pub(crate) length: u64,
+}
+
+impl Reach {
+    /// The reach in a listed directory, where prefetch starts after a few files.
+    pub(crate) const DIRECTORY: Self = Self { files: usize::MAX, bytes: BYTES_MAX, length: SMALL };
+}
+
+/// Predicts reads among the files of a directory or a tree, or of the part that has been listed.
 #[derive(Debug)]
 pub(crate) struct ScanPredictor {
     /// Sorted by key.
@@ -146,6 +167,19 @@ impl ScanPredictor {
         self.entries.binary_search_by(|entry| entry.file.key.cmp(key)).ok()
     }
 
+    pub(crate) fn includes(&self, key: &Key) -> bool {
+        self.find(key).is_some()
+    }
+
+    /// Returns whether a file was prefetched, and has not been read since.
+    pub(crate) fn expects(&self, key: &Key) -> bool {
+        self.find(key).is_some_and(|at| self.entries[at].ahead.is_expected())
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.opens <= self.paused_to
+    }
+
     /// Records that a file was opened.
     pub(crate) fn open(&mut self, key: &Key) {
         if let Some(at) = self.find(key) {
@@ -174,11 +208,7 @@ impl ScanPredictor {
         if !was_resident && ahead == PrefetchState::Fetched {
             self.pause();
         }
-        let is_expected = matches!(
-            ahead,
-            PrefetchState::Requested | PrefetchState::OpenedInFlight | PrefetchState::Fetched
-        );
-        if self.opens <= self.paused_to || (was_resident && !is_expected) {
+        if self.is_paused() || (was_resident && !ahead.is_expected()) {
             return Vec::new();
         }
         for order in self.orders.iter_mut().filter(|order| order.ranks[at] == 0) {
@@ -186,7 +216,8 @@ impl ScanPredictor {
             // not keep triggering prefetch.
             order.credit = std::mem::take(carried_run);
         }
-        let [by_key, by_number] = [0, 1].map(|order| self.run(&self.orders[order], at));
+        let by_key = self.longest_run(&self.orders[0], at);
+        let by_number = self.run(&self.orders[1], at, 1);
         let (order, run) =
             if by_number.files > by_key.files { (1, by_number) } else { (0, by_key) };
         if run.files < RUN_MIN {
@@ -228,14 +259,29 @@ impl ScanPredictor {
         self.entries[..end].iter().rev().take(RUN_MIN).any(|entry| entry.opened > 0)
     }
 
-    /// Returns the count and total size of the files recently opened in sequence, ending at the
-    /// file with index `at`.
-    fn run(&self, order: &ScanOrder, at: usize) -> Streak {
+    /// Returns the longest run at any stride that ends at the file with index `at`.
+    fn longest_run(&self, order: &ScanOrder, at: usize) -> Streak {
+        let mut longest = self.run(order, at, 1);
+        for stride in 2..=STRIDE_MAX {
+            if longest.files > RUN_MAX {
+                break;
+            }
+            let run = self.run(order, at, stride);
+            if run.files >= STRIDED_RUN_MIN.max(longest.files + 1) {
+                longest = run;
+            }
+        }
+        longest
+    }
+
+    /// Returns the count and total size of the files recently opened in sequence, `stride` apart
+    /// and ending at the file with index `at`.
+    fn run(&self, order: &ScanOrder, at: usize, stride: usize) -> Streak {
         let own = &self.entries[at];
         let rank = order.ranks[at] as usize;
-        let mut run = Streak { files: 1, bytes: own.file.length };
-        for distance in 1..=rank.min(RUN_MAX) {
-            let entry = &self.entries[order.files[rank - distance] as usize];
+        let mut run = Streak { files: 1, bytes: own.file.length, stride };
+        for distance in 1..=(rank / stride).min(RUN_MAX) {
+            let entry = &self.entries[order.files[rank - distance * stride] as usize];
             if entry.opened > self.paused_to
                 && own.opened.abs_diff(entry.opened) <= self.max_open_gap(distance)
             {
@@ -247,7 +293,7 @@ impl ScanPredictor {
                 return run;
             }
         }
-        if rank < RUN_MAX {
+        if rank < RUN_MAX && stride == 1 {
             run.files += order.credit;
         }
         run
@@ -270,18 +316,19 @@ impl ScanPredictor {
         limits: PrefetchLimits,
     ) -> Vec<SiblingFile> {
         let order = &self.orders[order];
-        let first = order.ranks[at] as usize + 1;
-        let end = order.files.len().min(first + run.files.min(RUN_MAX) * GROWTH);
-        let max_bytes = (run.bytes * GROWTH_BYTES).clamp(BYTES_MIN, BYTES_MAX).min(limits.bytes);
+        let Reach { files, bytes, length: max_length } = limits.reach;
+        let following = order.files[order.ranks[at] as usize..].iter().step_by(run.stride).skip(1);
+        let max_files = (run.files.min(RUN_MAX) * GROWTH).min(files);
+        let max_bytes = (run.bytes * GROWTH_BYTES).max(BYTES_MIN).min(bytes).min(limits.bytes);
         let mut bytes = 0;
         let mut requested = Vec::new();
-        for index in &order.files[first..end] {
+        for index in following.take(max_files) {
             let entry = &mut self.entries[*index as usize];
             let is_open = entry.opened > 0 && self.opens.wrapping_sub(entry.opened) <= RECENT_OPENS;
             let length = entry.file.length;
             if is_open
                 || entry.ahead == PrefetchState::AlreadyCached
-                || !(1..=SMALL).contains(&length)
+                || !(1..=max_length).contains(&length)
             {
                 continue;
             }
@@ -295,6 +342,12 @@ impl ScanPredictor {
             }
         }
         requested
+    }
+}
+
+impl PrefetchState {
+    fn is_expected(self) -> bool {
+        matches!(self, Self::Requested | Self::OpenedInFlight | Self::Fetched)
     }
 }
 
@@ -320,7 +373,8 @@ mod tests {
     use super::*;
 
     const KIB: u64 = 1 << 10;
-    const UNLIMITED: PrefetchLimits = PrefetchLimits { files: usize::MAX, bytes: u64::MAX };
+    const UNLIMITED: PrefetchLimits =
+        PrefetchLimits { files: usize::MAX, bytes: u64::MAX, reach: Reach::DIRECTORY };
 
     /// Builds a directory whose inode numbers are unrelated to name order.
     fn predictor(count: u64, length: u64) -> ScanPredictor {
@@ -399,6 +453,19 @@ mod tests {
             }
             let missed = simulation.missed;
             assert!(missed * 10 <= 4096, "{missed} missed by {readers} with {batch} each");
+        }
+    }
+
+    #[test]
+    fn ranks_that_take_every_nth_file_get_no_others() {
+        // The ranks of one node, and those of the whole job.
+        for (own, all) in [(1, 2), (1, 7), (2, 16)] {
+            let mut scan = predictor(1000, 8 * KIB);
+            let mut simulation = Simulation::default();
+            let files: Vec<_> = (0..1000).filter(|at| at % all < own).map(key).collect();
+            files.iter().for_each(|key| simulation.read(&mut scan, key));
+            let expected = (own * STRIDED_RUN_MIN as u64, files.len());
+            assert_eq!((simulation.missed, simulation.resident.len()), expected, "{own} of {all}");
         }
     }
 

@@ -8,6 +8,8 @@
 //! - **A working set gets in on its second pass.** An entry that returns while nothing as old as
 //!   the main area's oldest entry has been read is protected at once, whatever the read counts say.
 //!   In epochs over more than the cache holds, old entries are read all the time, and so stay.
+//! - **Last night's scan keeps nothing out.** An entry that is reread in the window displaces one
+//!   that was read less often and has been on probation for hours.
 //! - **What was fetched for later reads stays until then.** Prefetched entries wait in a list of
 //!   their own for their first read. What a user has loaded is evicted last. Both lose that place
 //!   once the lane has admitted its capacity since their last use.
@@ -291,8 +293,8 @@ impl LaneQueues {
 
     /// Stamps a node with the current time, and moves it to the newest end of `queue`.
     fn mark_used(&mut self, nodes: &mut QueueNodes, slot: NodeId, queue: QueueKind) {
-        (nodes[slot.0].used_step, nodes[slot.0].used_hour) = (self.step(), self.hour);
-        self.lists.requeue(nodes, slot.0, queue);
+        self.lists.unlink(nodes, slot.0);
+        self.insert(nodes, slot, QueueNode { queue, ..nodes[slot.0] });
     }
 
     fn window_target(&self, of: u64) -> u64 {

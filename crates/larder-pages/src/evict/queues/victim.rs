@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::{LaneQueues, STEPS_PER_CAPACITY};
 use crate::evict::{
-    lists::{Lists, NONE, QueueKind, QueueNode, Rereads},
+    lists::{Confidence, Lists, NONE, QueueKind, QueueNode, Rereads},
     nodes::{NodeId, QueueNodes},
     rule::Promotion,
 };
@@ -14,6 +14,8 @@ use crate::evict::{
 const IDLE_HOURS: u8 = 26;
 /// Prefetched entries lose their place once none of them has been read for this long.
 const ABANDONED_HOURS: u8 = 2;
+/// An entry that was read once is unlikely to be read again after this long.
+const RECENT_HOURS: u8 = 2;
 /// The main area is refilled from the window when it is at least `1 / REFILL_DIVISOR` below its
 /// target size.
 const REFILL_DIVISOR: u64 = 16;
@@ -38,6 +40,21 @@ enum WindowVerdict {
 }
 
 impl LaneQueues {
+    /// Returns the weight that a guess may displace.
+    pub(in crate::evict) fn expendable(&self, confidence: Confidence) -> u64 {
+        let Lists { window, probation, protected, reread, read_once, .. } = &self.lists;
+        let recent = match confidence {
+            Confidence::Low => read_once.within(RECENT_HOURS, self.hour),
+            Confidence::High => 0,
+        };
+        let hot = reread.within(IDLE_HOURS, self.hour);
+        window.weight + probation.weight + protected.weight - hot - recent
+    }
+
+    pub(in crate::evict) fn is_hot(&self, node: QueueNode) -> bool {
+        node.queue == QueueKind::Protected && !self.is_idle(node)
+    }
+
     /// Selects the next victim. The nodes in `growing` belong to the segment being filled. They are
     /// chosen last, since evicting them would only replace that segment's old pages with its new
     /// ones.
@@ -113,6 +130,7 @@ impl LaneQueues {
         let node = nodes[candidate];
         let main = self.weight() - self.lists.window.weight + u64::from(node.weight);
         let idle = self.idle_entry(nodes).filter(|_| resident != NONE && !self.is_idle(node));
+        let idle = idle.or_else(|| self.outdated_by(nodes, node).filter(|_| resident != NONE));
         match (self.rule.promotion, idle) {
             (Promotion::ByRecency, Some(idle)) => WindowVerdict::Outlast(idle),
             (_, Some(idle)) => WindowVerdict::Displace(idle),
@@ -208,6 +226,18 @@ impl LaneQueues {
 
     fn idle_entry(&self, nodes: &QueueNodes) -> Option<u32> {
         self.tails().find(|at| self.is_idle(nodes[*at]))
+    }
+
+    /// Returns the oldest entry on probation if it has lain there for hours, while `candidate` has
+    /// just been reread and was read more often.
+    fn outdated_by(&self, nodes: &QueueNodes, candidate: QueueNode) -> Option<u32> {
+        let at = Some(self.lists.probation.oldest).filter(|at| *at != NONE)?;
+        let is_recent = |node: QueueNode| self.hour.since(node.used_hour) < RECENT_HOURS;
+        let is_outdated = Self::rereads(candidate) != Rereads::None
+            && is_recent(candidate)
+            && !is_recent(nodes[at])
+            && candidate.count.at(self.epoch) > nodes[at].count.at(self.epoch);
+        is_outdated.then_some(at)
     }
 
     fn is_idle(&self, node: QueueNode) -> bool {

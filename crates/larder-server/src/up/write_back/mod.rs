@@ -17,7 +17,9 @@ use larder_async_trait::async_trait;
 use larder_client::Filesystem;
 use larder_core::{Error, MountName, Path, Result, StoreKind};
 use larder_fuse::WriteBackPolicy;
+use larder_jobs::Namespace;
 use larder_staging::StagingBacklog;
+use larder_ufs::location::canonical;
 use larder_ufs::mount::PreconditionKind;
 use larder_worker::Worker;
 use parking_lot::Mutex;
@@ -42,13 +44,21 @@ pub(super) struct WriteBack {
 ///
 /// Fails with `Invalid` if write-back cannot work with the rest of the configuration.
 pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
+    let stores =
+        config.mount.iter().filter_map(|it| Some((it.name.to_string(), canonical(&it.uri).ok()?)));
+    let namespace = Namespace::of_stores(stores.collect());
     let parse = |text: &String| {
         let invalid = |problem: &str| Error::invalid(format!("write-back for '{text}': {problem}"));
-        let path: Path = text.parse().map_err(|error: Error| invalid(error.message()))?;
+        let path = namespace.larder_path(text).and_then(|it| it.parse::<Path>());
+        let path = path.map_err(|error| invalid(error.message()))?;
         let mount = config.mount.iter().find(|it| it.name.to_string() == path.mount.as_str());
         if config.fuse.mountpoint.is_none() {
             return Err(invalid("it applies only to the FUSE mount; add --fuse DIR"));
         }
+        if text.contains('*') {
+            return Err(invalid("the * is not a wildcard; name the directory"));
+        }
+        super::rules::check_mount(config, &path.mount).map_err(|it| invalid(it.message()))?;
         if mount.is_some_and(|it| !it.writable) {
             return Err(invalid(&format!("the mount is read-only; add --writable {}", path.mount)));
         }

@@ -10,7 +10,7 @@ use larder_server::{
     diagnosis::{
         disks, fuse,
         fuse_features::{self, Deployment},
-        host, stores,
+        fuse_host, host, stores,
     },
     effective::EffectiveConfig,
     up::{add_saved_mounts, check, open_stores, probe_preconditions},
@@ -45,6 +45,7 @@ pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {
     }
     let caches = caches.into_iter().map(|(path, _)| path).collect();
     let deployment = Deployment { config, caches, has_writable_mount, mount: None };
+    checks.extend(config.fuse.mountpoint.iter().flat_map(|_| fuse_host::check()));
     checks.extend(deployment.features().iter().map(fuse_features::check));
     checks
         .extend(config.fuse.mountpoint.as_deref().filter(|_| !is_kept).map(fuse::free_mountpoint));

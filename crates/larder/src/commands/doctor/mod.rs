@@ -4,9 +4,11 @@
 //! If a server is running, the command reports its health checks, with advice on its setup
 //! (`running`). Otherwise it checks whether one could start (`before_start`). It writes only test
 //! data: a temporary file to check that a directory is writable, and scratch objects to check which
-//! preconditions a writable store enforces. `store` tests one store thoroughly.
+//! preconditions a writable store enforces. `store` tests one store thoroughly, and `bundle`
+//! gathers the reports of all nodes.
 
 mod before_start;
+mod bundle;
 mod running;
 mod store;
 
@@ -31,7 +33,7 @@ const UPLOAD_MEMORY: u64 = 64 << 20;
 
 pub(super) fn run(
     global: &GlobalArgs,
-    DoctorArgs { store, overrides }: &DoctorArgs,
+    DoctorArgs { store, bundle, overrides }: &DoctorArgs,
     sources: &ArgSources,
     format: Format,
 ) -> CliResult {
@@ -41,6 +43,9 @@ pub(super) fn run(
         Ok(own) => own.state.clone(),
         Err(_) => state_directory(global, sources)?,
     };
+    if let Some(file) = bundle {
+        return super::block_on(Box::pin(bundle::write(&state, file, format)));
+    }
     if let Some(mount) = store {
         return report(&super::block_on(Box::pin(store::checks(mount, &state, own)))?, format);
     }

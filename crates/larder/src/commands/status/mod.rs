@@ -41,6 +41,11 @@ pub(super) enum Detail {
 
 pub(super) async fn run(state: &Path, detail: Detail, format: Format) -> CliResult {
     let control = ControlClient::connect(state).await.map_err(|error| match error {
+        ControlError::NotRunning(_) if larder_keeper::relaunches(state) => {
+            ControlError::NotRunning(
+                "the server has died, and the keeper is starting it again; try again".to_owned(),
+            )
+        }
         ControlError::NotRunning(why) if larder_keeper::is_holding(state) => {
             ControlError::NotRunning(format!("{why}; {}", larder_keeper::HOLDING))
         }

@@ -1,33 +1,57 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Maps URIs to Larder paths, using the mounts of the running server. This module performs no I/O.
+//! Maps URIs and paths on the FUSE mount to Larder paths. This module performs no I/O.
 
 use std::collections::BTreeSet;
 
-use larder_control::StatusDocument;
-use larder_core::{MountName, MountPoint, SnapshotName, StoreKind};
-use larder_server::exit::{CliError, CliResult};
+use larder_client::MountRecord;
+use larder_core::{Error, MountName, MountPoint, Result, SnapshotName, StoreKind};
 use larder_ufs::location::redact_credentials;
 
-/// What the running server exposes.
+/// What a running server exposes.
 #[derive(Debug)]
-pub(super) struct Namespace {
+pub struct Namespace {
     /// The name and canonical store URI of each mount, except snapshots.
     stores: Vec<(String, String)>,
-    pub(super) mount_point: Option<MountPoint>,
-}
-
-impl From<StatusDocument> for Namespace {
-    fn from(status: StatusDocument) -> Self {
-        let mount_point = status.mount_point();
-        let mounts = status.mounts.into_iter().filter(|it| it.kind != StoreKind::Snapshot);
-        Self { stores: mounts.map(|it| (it.name.to_string(), it.uri)).collect(), mount_point }
-    }
+    /// The FUSE mount point, if there is one.
+    pub mount_point: Option<MountPoint>,
 }
 
 impl Namespace {
+    /// Describes a server with these mounts.
+    pub fn new(mounts: &[MountRecord], mount_point: Option<MountPoint>) -> Self {
+        let mounts = mounts.iter().filter(|it| it.kind != StoreKind::Snapshot);
+        Self {
+            stores: mounts.map(|it| (it.name.to_string(), it.uri.clone())).collect(),
+            mount_point,
+        }
+    }
+
+    /// Describes a server without a mount point, by the name and canonical URI of each store.
+    pub fn of_stores(stores: Vec<(String, String)>) -> Self {
+        Self { stores, mount_point: None }
+    }
+
+    /// Converts a path or a URI that was typed without a working directory. A name that is a mount
+    /// is not taken for the start of the mount point.
+    ///
+    /// Fails if a URI matches no mount, or several.
+    pub fn larder_path(&self, typed: &str) -> Result<String> {
+        if !typed.starts_with('/') && typed.contains("://") {
+            return self.path_of_uri(typed);
+        }
+        let relative = typed.strip_prefix('/').unwrap_or(typed);
+        let is_mount = relative.split('/').next().is_some_and(|it| self.has_mount(it));
+        let on_mount = self
+            .mount_point
+            .as_ref()
+            .filter(|_| !is_mount)
+            .and_then(|point| Some(point.larder_path(key_in(point.path.to_str()?, typed)?)));
+        Ok(on_mount.unwrap_or_else(|| format!("/{relative}")))
+    }
+
     /// Returns whether `name` is a mount, or has the form of a snapshot name for a mount. Only the
     /// form can be checked: snapshots are mounted on first use, so the server cannot list them.
-    pub(super) fn has_mount(&self, name: &str) -> bool {
+    pub fn has_mount(&self, name: &str) -> bool {
         let Ok(name) = MountName::from_user_input(name) else { return false };
         let origin = SnapshotName::origin_in(name.as_str());
         let mut mounts = self.stores.iter().map(|(mount, _)| mount.as_str());
@@ -38,7 +62,7 @@ impl Namespace {
     /// endpoint, or to a location in a mount's store.
     ///
     /// Fails unless it matches exactly one path.
-    pub(super) fn path_of_uri(&self, typed: &str) -> CliResult<String> {
+    pub fn path_of_uri(&self, typed: &str) -> Result<String> {
         let uri = typed.strip_prefix("s3a://").map_or(typed.to_owned(), |it| format!("s3://{it}"));
         let in_stores =
             self.stores.iter().filter_map(|(name, store)| Some(join(name, key_in(store, &uri)?)));
@@ -55,18 +79,18 @@ impl Namespace {
                     "{shown} is ambiguous: {bucket} is both a mount and a bucket of a store; \
                      write {path} for the mount"
                 );
-                return Err(CliError::usage(message));
+                return Err(Error::invalid(message));
             }
             paths.insert(path);
         }
         match Vec::from_iter(paths).as_slice() {
             [path] => Ok(path.clone()),
-            [] => Err(CliError::usage(format!(
+            [] => Err(Error::invalid(format!(
                 "{shown} is not in any mount; use /MOUNT/KEY, or a URI that `larder status -v` \
                  lists"
             ))),
             paths => {
-                Err(CliError::usage(format!("{shown} is ambiguous; write {}", paths.join(" or "))))
+                Err(Error::invalid(format!("{shown} is ambiguous; write {}", paths.join(" or "))))
             }
         }
     }
@@ -85,7 +109,7 @@ fn join(mount: &str, key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_server::exit::Exit;
+    use larder_core::ErrorKind;
 
     #[test]
     fn a_uri_resolves_only_if_it_has_one_meaning() {
@@ -110,19 +134,19 @@ mod tests {
             ("s3://same/x", Ok("/same/x")),
             ("gs://pond/a/x", Ok("/two/x")),
             ("file:///etc/x", Ok("/disk/etc/x")),
-            ("s3://acme/prod/hot/x", Err(Exit::Usage)),
-            ("s3://part/prod/x", Err(Exit::Usage)),
-            ("s3://part/x", Err(Exit::Usage)),
-            ("s3://two/x", Err(Exit::Usage)),
-            ("s3://acme/production", Err(Exit::Usage)),
-            ("s3://acme/", Err(Exit::Usage)),
-            ("s3://", Err(Exit::Usage)),
-            ("gs://lake/x", Err(Exit::Usage)),
+            ("s3://acme/prod/hot/x", Err(ErrorKind::Invalid)),
+            ("s3://part/prod/x", Err(ErrorKind::Invalid)),
+            ("s3://part/x", Err(ErrorKind::Invalid)),
+            ("s3://two/x", Err(ErrorKind::Invalid)),
+            ("s3://acme/production", Err(ErrorKind::Invalid)),
+            ("s3://acme/", Err(ErrorKind::Invalid)),
+            ("s3://", Err(ErrorKind::Invalid)),
+            ("gs://lake/x", Err(ErrorKind::Invalid)),
         ] {
-            let found = namespace.path_of_uri(uri).map_err(|error| error.exit);
+            let found = namespace.path_of_uri(uri).map_err(|error| error.kind());
             assert_eq!(found, expected.map(str::to_owned), "{uri}");
         }
         let error = namespace.path_of_uri("https://me:secret@host/x?sig=secret").unwrap_err();
-        assert!(!error.message.contains("secret"), "{}", error.message);
+        assert!(!error.message().contains("secret"), "{error}");
     }
 }
