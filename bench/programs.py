@@ -80,16 +80,8 @@ def save(path: Path) -> None:
 
 
 def read_large(path: Path, order: str, place: str) -> None:
-    """Reads a file that is in memory, but not in the pages of a mount."""
+    """Opens and reads a file once. It is in memory, and on a mount it is cached."""
     buffer = mmap.mmap(-1, MIB)
-    for _ in range(3):
-        with open(path, "rb", 0) as file:
-            while file.readinto(buffer):
-                pass
-            if place == "mount":
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        # Larder verifies a large file in the background.
-        time.sleep(0.2)
     offsets = [4096 * it for it in random.Random(7).sample(range(LARGE_MIB * 256), 20_000)]
     # On a local disk, O_DIRECT would leave the memory.
     flags = os.O_DIRECT if (order, place) == ("direct", "mount") else 0
@@ -98,6 +90,10 @@ def read_large(path: Path, order: str, place: str) -> None:
             assert all(len(os.pread(file.fileno(), 4096, it)) == 4096 for it in offsets)
         else:
             assert all(file.readinto(buffer) == MIB for _ in range(LARGE_MIB))
+    if place == "mount":
+        # The next round must not find the file in the pages of the mount.
+        with open(path, "rb", 0) as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def epoch(top: Path, limit: str) -> None:

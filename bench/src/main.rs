@@ -10,8 +10,8 @@ use clap::{Parser, Subcommand};
 use larder_bench::{
     load::signing::S3Credentials,
     measure::{
-        access_log, amplification, baseline, cluster, fast_link, first_epoch, full_cache,
-        fuse_read, growth, jobs, memory, miss, mount, noise, pages, parquet,
+        access_log, amplification, baseline, cached_reads, cluster, fast_link, first_epoch,
+        full_cache, fuse_read, growth, jobs, memory, miss, mount, noise, pages, parquet,
         plan::{Effort, Plan, RealOrigin},
         programs, restart, rights, s3_get, scale, small_files, snapshot, stat, steps, store_proxy,
         streams, tables, training, trees, walk, warm_mount, wide_link, wide_upload, write,
@@ -59,8 +59,10 @@ struct Arguments {
     #[arg(long, global = true, default_value = "larder-bench")]
     bucket: String,
     /// Run one part of `training`: warm, cold, utilization, checkpoint or model; of `scale`:
-    /// files, walk, nodes, join or soak; of `rollout`: cache-only, equal or everywhere; or of
-    /// `wide-link`: mount, GET, eight, load or small.
+    /// files, walk, nodes, join or soak; of `rollout`: cache-only, equal or everywhere; of
+    /// `wide-link`: mount, GET, eight, load or small; of `cached-reads`: large or small; of
+    /// `s3-get`: many; or of `far-writes` and `tasks`: write-through or write-back, and lone or
+    /// two, with commas between them.
     #[arg(long, global = true)]
     part: Option<String>,
     /// The number of files, nodes or seconds for that part of `scale`.
@@ -99,6 +101,8 @@ enum Benchmark {
     FullCache,
     /// Repeated reads on the mount, compared with local files and other mounts.
     WarmMount,
+    /// The first open of a loaded GiB, and small files, compared with the limits of the machine.
+    CachedReads,
     /// The longest pause that clients see when Larder is killed or restarted.
     Restart,
     /// Cold GETs, compared with reading from the store directly.
@@ -137,6 +141,8 @@ enum Benchmark {
     SmallWrites,
     /// Programs that write to a distant store, against rclone and JuiceFS. Not part of `all`.
     FarWrites,
+    /// A day of everyday tasks on a distant store, against rclone and JuiceFS. Not part of `all`.
+    Tasks,
     /// Queries of loaded Iceberg and Delta tables, compared with direct store access, and the delay
     /// of change notifications.
     Tables,
@@ -193,7 +199,7 @@ fn main() -> ExitCode {
 }
 
 /// The benchmarks in the order that `all` runs them, starting with those of the harness itself.
-const BENCHES: [(Benchmark, Measure); 40] = [
+const BENCHES: [(Benchmark, Measure); 42] = [
     (Benchmark::Noise, noise::measure),
     (Benchmark::StoreProxy, store_proxy::measure),
     (Benchmark::Stat, stat::measure),
@@ -211,6 +217,7 @@ const BENCHES: [(Benchmark, Measure); 40] = [
     (Benchmark::FirstEpoch, first_epoch::measure),
     (Benchmark::FullCache, full_cache::measure),
     (Benchmark::WarmMount, warm_mount::measure),
+    (Benchmark::CachedReads, cached_reads::measure),
     (Benchmark::Restart, restart::measure),
     (Benchmark::Miss, miss::measure),
     (Benchmark::FastLink, fast_link::measure),
@@ -230,13 +237,14 @@ const BENCHES: [(Benchmark, Measure); 40] = [
     (Benchmark::Serial, cluster::serial::measure),
     (Benchmark::SmallWrites, cluster::small_writes::measure),
     (Benchmark::FarWrites, cluster::far_writes::measure),
+    (Benchmark::Tasks, cluster::tasks::measure),
     (Benchmark::Tables, tables::measure),
     (Benchmark::Jobs, jobs::measure),
     (Benchmark::Trees, trees::measure),
     (Benchmark::Training, training::measure),
 ];
 /// The benchmarks that `all` leaves out, because they need further programs or take long.
-const NOT_IN_ALL: [Benchmark; 11] = [
+const NOT_IN_ALL: [Benchmark; 12] = [
     Benchmark::Baseline,
     Benchmark::FullCache,
     Benchmark::WideLink,
@@ -248,6 +256,7 @@ const NOT_IN_ALL: [Benchmark; 11] = [
     Benchmark::Rollout,
     Benchmark::SmallWrites,
     Benchmark::FarWrites,
+    Benchmark::Tasks,
 ];
 
 /// Runs the selected benchmarks. Returns whether every bound is met.

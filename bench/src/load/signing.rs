@@ -15,6 +15,15 @@ use reqsign_crypto_rustcrypto::RustCryptoProvider;
 pub const REGION: &str = "us-east-1";
 /// Lifetime of a presigned URL.
 const PRESIGN_EXPIRY: Duration = Duration::from_secs(24 * 3_600);
+/// The headers of a GET by boto3 that it signs, and the others.
+const SDK_SIGNED: [(&str, &str); 2] = [
+    ("x-amz-checksum-mode", "ENABLED"),
+    ("x-amz-content-sha256", "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"),
+];
+const SDK_UNSIGNED: &str = "Accept-Encoding: identity\r\n\
+    User-Agent: Boto3/1.40.0 md/Botocore#1.40.0 ua/2.1 os/linux md/arch#x86_64 lang/python\r\n\
+    amz-sdk-invocation-id: 0b1e8a52-6f0c-4b1d-9a57-3c2d7e5f4a90\r\n\
+    amz-sdk-request: attempt=1\r\n\r\n";
 
 /// S3 credentials. The `Debug` output omits the secret.
 #[derive(Clone)]
@@ -81,6 +90,14 @@ impl Signer {
         Ok(PreparedRequest { bytes, expected_length: Some(length) })
     }
 
+    /// Builds a GET with the headers that boto3 sends and signs.
+    pub fn get_like_an_sdk(&self, path: &str, length: u64) -> Result<PreparedRequest> {
+        let mut bytes = self.sign_with(&Method::GET, path, &SDK_SIGNED, &[])?;
+        bytes.truncate(bytes.len() - 2);
+        bytes.extend_from_slice(SDK_UNSIGNED.as_bytes());
+        Ok(PreparedRequest { bytes, expected_length: Some(length) })
+    }
+
     /// Builds a signed GET of a byte range. As with most clients, the `Range` header is not signed.
     pub fn get_range(&self, path: &str, range: ByteRange) -> Result<PreparedRequest> {
         let mut bytes = self.sign(&Method::GET, path, &[])?;
@@ -113,6 +130,16 @@ impl Signer {
     }
 
     fn sign(&self, method: &Method, path: &str, body: &[u8]) -> Result<Vec<u8>> {
+        self.sign_with(method, path, &[("x-amz-content-sha256", "UNSIGNED-PAYLOAD")], body)
+    }
+
+    fn sign_with(
+        &self,
+        method: &Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Result<Vec<u8>> {
         if !path.starts_with('/') {
             bail!("request path '{path}' must start with a slash");
         }
@@ -120,10 +147,9 @@ impl Signer {
         let request = Request::builder()
             .method(method)
             .uri(format!("http://{host}{path}"))
-            .header(header::HOST, &host)
-            .header("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
-            .body(())?;
-        let (mut head, ()) = request.into_parts();
+            .header(header::HOST, &host);
+        let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
+        let (mut head, ()) = request.body(())?.into_parts();
         self.add_signature(&mut head, None)?;
         head.headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         let mut bytes = format!("{method} {path} HTTP/1.1\r\n").into_bytes();

@@ -27,7 +27,6 @@ use crate::{
     process::{
         cpu::cpu_seconds,
         larder::{Larder, Settings},
-        wait::wait_for,
     },
     report::row::{Bound, Row},
 };
@@ -41,9 +40,6 @@ const FLOOR: f64 = 0.8;
 /// The metric that counts passthrough opens.
 const PASSTHROUGH: &str =
     "larder_face_requests_total{face=\"fuse\",operation=\"passthrough\",code=\"ok\"}";
-/// How long to keep reopening a file until passthrough is used. A large file is verified in the
-/// background after an open, so only a later open benefits.
-const PASSTHROUGH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
@@ -69,12 +65,12 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let original = open(&files.join("file"))?;
     // Load explicitly: reads do not wait for the cache disk, so they may leave pages uncached.
     larder.load(&format!("/{MOUNT}/file"))?;
-    warm(&open(&mounted.join("file"))?, &original, size)?;
     let ours = MountedFiles {
         passthrough: open_passthrough(&larder, &mounted.join("file"), open)?,
         daemon: open(&mounted.join("other"))?,
         direct: open_direct(&mounted.join("other"))?,
     };
+    verify(&ours.passthrough, &original, size)?;
     warm(&ours.daemon, &open(&files.join("other"))?, size)?;
     let mut rows = Rows::new();
     for round in 0..plan.rounds() {
@@ -182,17 +178,15 @@ impl From<Rows> for Vec<Row> {
     }
 }
 
-/// Reopens a fully cached file until the open uses passthrough.
+/// Opens a fully cached file, and fails unless that open uses passthrough.
 fn open_passthrough(larder: &Larder, path: &Path, open: fn(&Path) -> Result<File>) -> Result<File> {
     let opens = || anyhow::Ok(larder.metric(PASSTHROUGH)?.unwrap_or(0.0));
     let before = opens()?;
-    let opened = wait_for("passthrough of a fully cached file", PASSTHROUGH_TIMEOUT, || {
-        let file = open(path)?;
-        Ok((opens()? > before).then_some(file))
-    });
-    opened.context(
-        "passthrough requires Linux 6.9 and CAP_SYS_ADMIN; run `larder doctor` for details",
-    )
+    let file = open(path)?;
+    if opens()? <= before {
+        bail!("passthrough requires Linux 6.9 and CAP_SYS_ADMIN; run `larder doctor` for details");
+    }
+    Ok(file)
 }
 
 fn open(path: &Path) -> Result<File> {

@@ -5,6 +5,7 @@
 pub mod access_log;
 pub mod amplification;
 pub mod baseline;
+pub mod cached_reads;
 pub mod cluster;
 pub mod data;
 pub mod fast_link;

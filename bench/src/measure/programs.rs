@@ -93,7 +93,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     sides.push((LOCAL.into(), folder.to_owned()));
     if juicefs::is_installed() {
-        let volume = Volume::create(&store, BUCKET, plan.scratch_folder()?)?;
+        let volume = Volume::create(&store, BUCKET, juicefs::VOLUME, plan.scratch_folder()?)?;
         peer = Some((volume.mount(&store, folder, &[])?, volume));
         sides.push((JUICEFS.into(), folder.join(JUICEFS)));
     }

@@ -10,10 +10,15 @@
 //! The second part measures single-response latency for each size on one connection. A server
 //! affected by Nagle's algorithm and delayed ACKs shows 40 ms there.
 
-use std::{fs, net::SocketAddr, path::Path};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Result, bail};
 use larder_core::Random;
+use tempfile::TempDir;
 
 use super::{data::FileSet, plan::Plan};
 use crate::{
@@ -24,7 +29,7 @@ use crate::{
     },
     process::{
         cpu::cpu_seconds,
-        larder::{Larder, Settings},
+        larder::{Larder, LaunchOptions, Settings},
         nginx::Nginx,
     },
     report::row::{Bound, Row},
@@ -40,11 +45,14 @@ pub(super) const SETS: [FileSet; 3] =
     [FileSet { size: 1 << 20, count: 1_024 }, FileSet { size: 100 << 10, count: 4_096 }, SMALL];
 /// The set that is also requested through presigned URLs.
 const SMALL: FileSet = FileSet { size: 4 << 10, count: 8_192 };
-/// The sets that are requested through presigned URLs in random order, each with its goal.
-const SHUFFLED: [(FileSet, f64); 2] = [
-    (FileSet { size: 4 << 10, count: 30_000 }, 0.75),
-    (FileSet { size: 100 << 10, count: 10_000 }, 0.9),
+/// The sets of the part `many`, which are requested in random order.
+const MANY: [FileSet; 3] = [
+    FileSet { size: 4 << 10, count: 30_000 },
+    FileSet { size: 100 << 10, count: 10_000 },
+    FileSet { size: 1 << 20, count: 2_048 },
 ];
+/// Limits the descriptors in that part. Larder keeps a quarter as many files open.
+const FEW_DESCRIPTORS: [&str; 2] = ["prlimit", "--nofile=4096"];
 /// Floor and goal of each case, as fractions of nginx's work per CPU second.
 const SHARES: [(f64, f64); 4] = [(0.8, 0.9), (0.45, 0.9), (0.5, 0.75), (0.45, 0.75)];
 /// Response sizes around packet, page and buffer boundaries.
@@ -63,50 +71,81 @@ pub(super) struct Side<'a> {
     pub(super) requests: &'a [PreparedRequest],
 }
 
+/// Larder and nginx, serving the same files.
+struct Servers {
+    larder: Larder,
+    nginx: Nginx,
+    bucket: PathBuf,
+    _folder: TempDir,
+}
+
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
-    let folder = plan.scratch_folder()?;
-    let root = folder.path().join("files");
-    let bucket = root.join(BUCKET);
-    let replies = REPLY_SIZES.map(|size| FileSet { size, count: 1 });
-    for set in SETS.iter().chain(&replies).chain(SHUFFLED.iter().map(|it| &it.0)) {
-        set.write(&bucket)?;
-    }
-    let nginx = Nginx::start(&root, folder.path())?;
-    let larder = Larder::start(&Settings {
-        program: &plan.larder,
-        folder: folder.path().to_path_buf(),
-        mount: (BUCKET, format!("file://{}", bucket.display())),
-        store: None,
-        fuse: None,
-        memory_group: None,
-    })?;
-    let mut rows = Vec::new();
-    let mut run = |name: String, requests: &[PreparedRequest], bounds| {
-        let ours = Side { pid: larder.server.pid(), address: larder.s3.address, requests };
-        let theirs = Side { pid: nginx.server.pid(), address: nginx.address, requests };
-        let (floor, goal) = bounds;
-        compare(plan, "s3-get", &name, [ours, theirs], floor, goal).map(|it| rows.extend(it))
+    let mut rows = match plan.part.as_deref() {
+        None => few_files(plan)?,
+        Some("many") => Vec::new(),
+        Some(_) => bail!("the only part is many"),
     };
-    let cases = SETS.map(|set| (set, set.name(), prepare(&larder.s3, set)));
-    let presigned = (SMALL, format!("{}, presigned", SMALL.name()), presign(&larder.s3, SMALL));
-    for ((set, name, requests), (floor, goal)) in cases.into_iter().chain([presigned]).zip(SHARES) {
-        let requests = requests?;
-        verify(larder.s3.address, &requests, &bucket, set)?;
-        run(name, &requests, (Some(floor), Some(goal)))?;
-    }
-    for (set, goal) in SHUFFLED {
-        let mut requests = presign(&larder.s3, set)?;
+    let wrapper = FEW_DESCRIPTORS.map(String::from).into();
+    let servers = Servers::start(plan, &MANY, &LaunchOptions { wrapper, ..Default::default() })?;
+    for set in MANY {
+        let signer = &servers.larder.s3;
+        let sign = |path| signer.get_like_an_sdk(&format!("/{BUCKET}/{path}"), set.size);
+        let mut requests = set.paths().map(sign).collect::<Result<Vec<_>>>()?;
+        servers.larder.load(&format!("/{BUCKET}/{}/", set.name()))?;
+        verify(signer.address, &requests, &servers.bucket, set)?;
         let random = Random::seeded(set.size);
-        verify(larder.s3.address, &requests, &bucket, set)?;
         requests.sort_by_cached_key(|_| random.next());
-        let name = format!("{} files of {}, presigned, in random order", set.count, set.name());
-        run(name, &requests, (None, Some(goal)))?;
-    }
-    for set in replies {
-        rows.push(reply_time(&larder.s3, set)?);
+        let name = format!("{} files of {}, in random order", set.count, set.name());
+        rows.extend(compare(plan, "s3-get", &name, servers.sides(&requests), None, Some(1.0))?);
     }
     Ok(rows)
+}
+
+fn few_files(plan: &Plan) -> Result<Vec<Row>> {
+    let replies = REPLY_SIZES.map(|size| FileSet { size, count: 1 });
+    let servers = Servers::start(plan, &[&SETS[..], &replies].concat(), &LaunchOptions::default())?;
+    let signer = &servers.larder.s3;
+    let mut rows = Vec::new();
+    let cases = SETS.map(|set| (set, set.name(), prepare(signer, set)));
+    let presigned = (SMALL, format!("{}, presigned", SMALL.name()), presign(signer, SMALL));
+    for ((set, name, requests), (floor, goal)) in cases.into_iter().chain([presigned]).zip(SHARES) {
+        let requests = requests?;
+        verify(signer.address, &requests, &servers.bucket, set)?;
+        let sides = servers.sides(&requests);
+        rows.extend(compare(plan, "s3-get", &name, sides, Some(floor), Some(goal))?);
+    }
+    for set in replies {
+        rows.push(reply_time(signer, set)?);
+    }
+    Ok(rows)
+}
+
+impl Servers {
+    fn start(plan: &Plan, sets: &[FileSet], options: &LaunchOptions) -> Result<Self> {
+        let folder = plan.scratch_folder()?;
+        let root = folder.path().join("files");
+        let bucket = root.join(BUCKET);
+        sets.iter().try_for_each(|set| set.write(&bucket))?;
+        let nginx = Nginx::start(&root, folder.path())?;
+        let settings = Settings {
+            program: &plan.larder,
+            folder: folder.path().to_path_buf(),
+            mount: (BUCKET, format!("file://{}", bucket.display())),
+            store: None,
+            fuse: None,
+            memory_group: None,
+        };
+        Ok(Self { larder: Larder::start_with(&settings, options)?, nginx, bucket, _folder: folder })
+    }
+
+    fn sides<'a>(&self, requests: &'a [PreparedRequest]) -> [Side<'a>; 2] {
+        let Self { larder, nginx, .. } = self;
+        [
+            Side { pid: larder.server.pid(), address: larder.s3.address, requests },
+            Side { pid: nginx.server.pid(), address: nginx.address, requests },
+        ]
+    }
 }
 
 /// Measures the work per CPU second of both sides, in alternating order.

@@ -52,11 +52,11 @@ impl Volume {
         Ok(volume)
     }
 
-    /// Creates an empty volume in `bucket`.
-    pub fn create(store: &Store, bucket: &str, folder: TempDir) -> Result<Self> {
+    /// Creates an empty volume, whose blocks are in the directory `name` of `bucket`.
+    pub fn create(store: &Store, bucket: &str, name: &str, folder: TempDir) -> Result<Self> {
         let volume = Self::start_redis(folder)?;
         let bucket = bucket_option(store, bucket);
-        volume.run(store, &["format", "--storage=s3", &bucket, &volume.url, VOLUME])?;
+        volume.run(store, &["format", "--storage=s3", &bucket, &volume.url, name])?;
         Ok(volume)
     }
 

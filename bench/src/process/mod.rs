@@ -15,6 +15,7 @@ pub mod memory_group;
 pub mod minio;
 pub mod network;
 pub mod nginx;
+pub mod null_mount;
 pub mod pace;
 pub mod rclone;
 pub mod s3fs;

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cluster benchmarks: the cost of reading from a peer (`peer_read`), read latency during a node
 //! failure (`node_failure`), the store traffic of a cold read on all nodes (`one_fetch`), and how
-//! throughput scales with the number of nodes (`scale`). `far_writes`, `rollout`, `serial` and
-//! `small_writes` run by themselves.
+//! throughput scales with the number of nodes (`scale`). `far_writes`, `rollout`, `serial`,
+//! `small_writes` and `tasks` run by themselves.
 
+mod far_mounts;
 pub mod far_writes;
 mod node_failure;
 mod one_fetch;
@@ -12,6 +13,7 @@ pub mod rollout;
 mod scale;
 pub mod serial;
 pub mod small_writes;
+pub mod tasks;
 
 use std::{
     fs,
