@@ -226,7 +226,7 @@ def test_s3_operations(site, unchanged, who, bucket):
 # --- HTTP ----------------------------------------------------------------------------------------
 OPEN, LISTERS, OWNERS = "shows no names", "needs the right to list the path", "needs an owner's key"
 READERS = "needs the right to list and read all of the directory"
-FILE_READERS = "needs the right to read the file"
+FILE_READERS, FEEDS = "needs the right to read the file", "needs a feed's token, which no key replaces"
 HTTP = {
     ("GET", "/healthz"): OPEN, ("GET", "/readyz"): OPEN, ("GET", "/metrics"): OPEN,
     ("GET", "/api/v1/status"): OPEN, ("GET", "/api/v1/overview"): OPEN, ("GET", "/api/v1/openapi.json"): OPEN,
@@ -235,7 +235,7 @@ HTTP = {
     ("GET", "/api/v1/browse"): LISTERS, ("GET", "/api/v1/cat"): FILE_READERS,
     ("POST", "/api/v1/free"): OWNERS, ("POST", "/api/v1/load"): READERS,
     ("POST", "/api/v1/jobs/order"): OWNERS,
-    ("POST", "/api/v1/notifications"): "needs a feed's token, which no key replaces",
+    ("POST", "/api/v1/notifications"): FEEDS,
 }
 
 
@@ -373,7 +373,7 @@ def test_fuse_operations(site, unchanged, bucket):
 # --- the same requests with the rights for them; these change the data, so they come last ---------
 def test_the_requests_succeed_with_rights(site):
     for route, decision in HTTP.items():
-        assert (http_answer(site, "owner", route, REPORT)[0] != 403) == (decision in (OPEN, LISTERS, READERS, OWNERS)), route
+        assert (http_answer(site, "owner", route, REPORT)[0] == 403) == (decision == FEEDS), route
     shown = http_answer(site, "owner", ("GET", "/api/v1/overview"), REPORT)[1]
     assert all(it in shown for it in ["blue-name", "blue-snapshot", "blue-key"])
     if os.geteuid() == 0:
