@@ -53,10 +53,14 @@ def test_a_first_epoch_on_a_read_only_mount_gets_the_modes_with_the_content(site
         site.server.s3.put_object(Bucket=site.bucket, Key=key, Body=content, Metadata={"mode": "0100640"})
     # A prefetch that starts at the same instant as a read repeats its request.
     rule = '[[rules]]\npath = "/lake"\nprefetch = false\n'
-    lake = site.node(settings=rule, writable=False).fuse / "lake"
-    os.listdir(lake), site.proxy.reset()
+    node = site.node(settings=rule, writable=False)
+    lake = node.fuse / "lake"
+    os.listdir(lake), until_idle(node), site.proxy.reset()
     keys = [os.path.relpath(f"{top}/{name}", lake) for top, _, names in os.walk(lake / "set") for name in names]
     random.Random(7).shuffle(keys)
+    # Larder learns how files are read from their release, which the kernel sends after `close` has returned.
+    (lake / keys[0]).read_bytes()
+    os.statvfs(lake), until_idle(node)
     assert {key: (lake / key).read_bytes() for key in keys} == files
     assert {(lake / key).stat().st_mode for key in keys} == {0o100640}
     assert site.proxy.requests() < 1.2 * len(files), site.proxy.stats()
