@@ -14,7 +14,7 @@ use std::{
     any::Any,
     collections::HashMap,
     fs::{self, File},
-    os::fd::AsRawFd,
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
     sync::{Arc, Weak},
 };
 
@@ -164,7 +164,7 @@ fn join(
         let RangePart::Resident { extent, .. } = part else { return None };
         let file = whole.get_or_insert_with(|| Arc::clone(&extent.file));
         let is_at_own_offset = extent.range.start == end && extent.offset == end;
-        if !is_at_own_offset || !Arc::ptr_eq(file, &extent.file) {
+        if !is_at_own_offset || !is_same_file(file, &extent.file) {
             return None;
         }
         end = extent.range.end;
@@ -188,4 +188,10 @@ fn join(
         hold: Some(Arc::new(WholeFileGuard { _segments: segments, _share: share })),
         validity: None,
     })
+}
+
+/// Concurrent first lookups each open the backing file, so its segments can differ in descriptor.
+fn is_same_file(one: &Arc<OpenFile>, other: &Arc<OpenFile>) -> bool {
+    let identity = |file: &File| file.metadata().ok().map(|it| (it.dev(), it.ino()));
+    Arc::ptr_eq(one, other) || identity(one).is_some_and(|it| Some(it) == identity(other))
 }

@@ -140,7 +140,6 @@ def test_the_first_open_after_a_load_verifies_nothing_and_leaves_room_for_fills(
         assert os.pread(model.fileno(), len(body), 0) == body
 
 
-@FULL
 @pytest.mark.parametrize("place", ["memory", "disk"])
 def test_the_first_opens_of_an_older_file_share_one_verification(mounted, tree, place):
     mount, larder = mounted

@@ -30,7 +30,8 @@ impl BackingOwner {
 
     /// Becomes the owner of a file that has none, and returns whether it owns the file.
     pub(crate) fn claim(self, file: &File) -> bool {
-        self.owns(file) || fsetxattr(file, OWNER, &self.0, XattrFlags::CREATE).is_ok()
+        // This fails if the file has an owner, whom a concurrent open may just have recorded.
+        fsetxattr(file, OWNER, &self.0, XattrFlags::CREATE).is_ok() || self.owns(file)
     }
 
     pub(crate) fn owns(self, file: &File) -> bool {
