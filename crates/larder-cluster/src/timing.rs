@@ -75,6 +75,7 @@ fn classify(operation: &PeerOperation) -> (RequestClass, &'static str) {
         PeerOperation::Declare(_) | PeerOperation::Interest(_) => (RequestClass::Other, "interest"),
         PeerOperation::LockMove(_)
         | PeerOperation::UnlockMove(_)
+        | PeerOperation::FindDeletion(..)
         | PeerOperation::ListMoves { .. } => (RequestClass::Other, "lock_move"),
         PeerOperation::FollowRename(_) | PeerOperation::EndRename { .. } => {
             (RequestClass::Other, "follow_rename")

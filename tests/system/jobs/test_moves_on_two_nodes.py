@@ -54,16 +54,21 @@ def relay(minio):
 
 
 @pytest.fixture
-def nodes(lake, relay, larder_on, tmp_path):
+def cluster(lake, relay, larder_on, tmp_path):
     """Two nodes that mount one bucket as `lake` and as `twin`."""
     (key := tmp_path / "key").write_text("a secret of the cluster that is long enough\n")
     mounts = dict.fromkeys(["lake", "twin"], f"s3://{lake.bucket}")
     cluster = Cluster(lambda *it, **options: larder_on(relay, *it, **options), key, mounts, mounted=True,
                       writable=list(mounts))
     cluster.add(), cluster.add(), cluster.agree()
-    yield cluster.nodes
+    yield cluster
     for node in cluster.nodes:
         node.stop()
+
+
+@pytest.fixture
+def nodes(cluster):
+    return cluster.nodes
 
 
 @pytest.fixture
@@ -124,6 +129,29 @@ def test_a_write_does_not_come_between_the_check_and_the_removal_of_a_move(lake,
     save = lambda: nodes[writer].s3.put_object(Bucket="lake", Key="old/f", Body=b"saved")
     assert Gate(relay, removal_of("old/f")).let_pass(pool, move, save)[0] == [None, None]
     assert b"saved" in lake.stored().values()
+
+
+@pytest.mark.parametrize("route", ["s3", "mount", "store"])
+def test_while_a_member_is_away_only_an_unexplained_removal_fails_a_write(lake, relay, cluster, pool, route):
+    one, two = cluster.nodes
+    three = cluster.add()
+    cluster.agree()
+    three.stop()
+    until(lambda: "away" in one.cli("status", check=False).stdout)
+    remove = {
+        "s3": lambda: two.s3.delete_object(Bucket="twin", Key="f"),
+        "mount": lambda: os.unlink(two.fuse / "lake/f"),
+        "store": lambda: lake.server.s3.delete_object(Bucket=lake.bucket, Key="f"),
+    }[route]
+    # The writer looks for the flag of a move once the store has its file.
+    gate = Gate(relay, lambda it: it.command == "HEAD" and "/moves/" in it.key)
+    write = pool.submit(one.s3.put_object, Bucket="lake", Key="f", Body=b"saved")
+    assert gate.is_reached.wait(WAIT_S)
+    remove()
+    gate.is_open.set()
+    failure = write.exception(WAIT_S)
+    assert ("removed during the write" in str(failure) if route == "store" else failure is None), failure
+    assert "f" not in lake.stored()
 
 
 def test_a_rename_waits_for_an_upload_in_progress_on_another_node(lake, relay, nodes, pool):

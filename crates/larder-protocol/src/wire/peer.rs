@@ -170,6 +170,8 @@ pub enum PeerOperation {
         /// The requester.
         node: WorkerId,
     },
+    /// Return whether the peer has been deleting this file within this time.
+    FindDeletion(Key, Duration),
     /// Have the mounts apply a step of a rename, or renew the lease of that step.
     FollowRename(RenameMessage),
     /// End a step of a rename, so that the calls continue that it holds back.
@@ -229,6 +231,11 @@ pub enum PeerResponse {
     Lock(LockReply),
     /// The barriers of the peer's moves.
     Moves(Vec<MoveLock>),
+    /// The result of a search for a deletion.
+    Deletion {
+        /// Whether there was one.
+        is_found: bool,
+    },
     /// The state of a rename's step.
     Following {
         /// Whether all mounts have applied it. If not, the requester sends it again.

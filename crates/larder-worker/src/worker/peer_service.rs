@@ -93,6 +93,7 @@ impl Worker {
             return response;
         }
         let Some(mount) = self.mount_of(&envelope)? else { return Ok(PeerResponse::Ack) };
+        let removals = &self.publisher.removals;
         match envelope.operation {
             PeerOperation::Open { key, span, attributes, share, age_max } => {
                 let path = Path::new(envelope.mount, key);
@@ -107,11 +108,8 @@ impl Worker {
             }
             PeerOperation::Load { path, status, age, range, displaces, is_replica, share } => {
                 self.rules.charge_to(&path, share.as_deref());
-                let role = match (is_replica, displaces) {
-                    (true, _) => LoadRole::Replica,
-                    (false, true) => LoadRole::Owner,
-                    (false, false) => LoadRole::Successor,
-                };
+                let role = if displaces { LoadRole::Owner } else { LoadRole::Successor };
+                let role = if is_replica { LoadRole::Replica } else { role };
                 let loaded = self.load_for_peer(path, LoadPart { status, range }, age, role);
                 loaded.await.map(PeerResponse::Loaded)
             }
@@ -135,8 +133,9 @@ impl Worker {
             PeerOperation::Changed(keys) => {
                 self.publisher.apply_changes_of_peer(&mount, &keys).await;
                 self.interests.release_listings(&mount, &keys);
-                Ok(self.publisher.removals.answer_change(&mount, &keys))
+                Ok(removals.answer_change(&mount, &keys))
             }
+            PeerOperation::FindDeletion(key, age) => Ok(removals.answer_search(&mount, &key, age)),
             PeerOperation::Expire(keys) => {
                 self.publisher.expire_for_peer(&mount, &keys).await;
                 Ok(PeerResponse::Ack)
@@ -148,9 +147,7 @@ impl Worker {
             | PeerOperation::Interest(_)
             | PeerOperation::ListMoves { .. }
             | PeerOperation::LockMove(_)
-            | PeerOperation::UnlockMove(_) => {
-                unreachable!("it was answered above")
-            }
+            | PeerOperation::UnlockMove(_) => unreachable!("it was answered above"),
             PeerOperation::CachedBytes { key, version, length, range } => {
                 let content = FileContent { id: mount.content_id(&key, &version), length };
                 let range = range.unwrap_or(ByteRange::new(0, length));

@@ -10,9 +10,10 @@
 //! | is reachable | the reply to its change notification |
 //! | is out of reach | a *flag* in the store, which a mover writes first while a member is away |
 //!
-//! The writer waits for the end of the removal, and fails unless its file still exists. A removal
-//! that it has not found began later, so that its check sees the write. While all members respond
-//! and no such name is moved, this costs no request and no message.
+//! The writer waits for the end of the removal, and fails if its file is gone, unless somebody has
+//! deleted it meanwhile. A removal that it has not found began later, so that its check sees the
+//! write. While all members respond and no such name is moved, this costs no request and no
+//! message.
 //!
 //! Locking: one mutex guards the records, and is held only while they are read or updated.
 
@@ -24,8 +25,8 @@ use std::{
 
 use futures::{
     StreamExt,
-    future::{join, join_all},
-    stream,
+    future::{join, join_all, ready},
+    stream::{self, FuturesUnordered},
 };
 use larder_core::{
     Attributes, Clock, Error, ErrorKind, FileId, Key, Result, TaskKind, Validator, Version, fence,
@@ -42,7 +43,10 @@ use larder_protocol::{
 use larder_ufs::{NewFile, UnderStorage};
 use parking_lot::Mutex;
 
-use super::notifier::Delivery;
+use super::{
+    deletions::{Deletion, Deletions},
+    notifier::Delivery,
+};
 use crate::{
     mount::{Mount, WorkerMounts},
     peers::PeerRouter,
@@ -60,6 +64,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct ExposedRemovals {
     records: Arc<Mutex<Records>>,
+    deletions: Deletions,
     id: WorkerId,
     clock: Clock,
     mounts: Arc<WorkerMounts>,
@@ -111,6 +116,7 @@ impl ExposedRemovals {
     pub(super) fn new(resources: &Resources, router: &Arc<PeerRouter>) -> Self {
         Self {
             records: Arc::default(),
+            deletions: Deletions::new(&resources.clock),
             id: resources.id,
             clock: resources.clock.clone(),
             mounts: Arc::clone(&resources.mounts),
@@ -167,6 +173,17 @@ impl ExposedRemovals {
         PeerResponse::Moves(found.cloned().collect())
     }
 
+    /// Records a request that deletes `keys` whatever they hold, if a writer may ask for it.
+    pub(super) fn begin_deletion(&self, mount: &Mount, keys: &[Key]) -> Deletion<'_> {
+        let is_needed = |key: &&Key| self.router.peers(mount).is_some() && is_at_risk(mount, key);
+        self.deletions.begin(keys.iter().filter(is_needed).map(|it| file_id(mount, it)).collect())
+    }
+
+    /// Returns the reply to a peer that asks for a deletion of `key` within the last `age`.
+    pub(crate) fn answer_search(&self, mount: &Mount, key: &Key, age: Duration) -> PeerResponse {
+        PeerResponse::Deletion { is_found: self.deletions.overlaps(file_id(mount, key), age) }
+    }
+
     fn is_member_away(&self) -> bool {
         self.router.cluster().is_some_and(|peers| {
             !peers.absent().is_empty() || peers.others().into_iter().any(|it| peers.is_silent(it))
@@ -178,7 +195,7 @@ impl ExposedRemovals {
         let shared = self.mounts.all().filter(|it| it.record.is_shared && it.record.is_writable);
         let containing = shared.filter(|it| mount.record.alias(key, &it.record).is_some());
         let outermost = containing.min_by_key(|it| it.record.uri.len());
-        let FileId(hash) = FileId::of_uri(&mount.record.store_uri(key));
+        let FileId(hash) = file_id(mount, key);
         Ok(Flag {
             store: outermost.as_deref().unwrap_or(mount).storage.foreground(),
             key: Key::new(&format!("{SNAPSHOTS}moves/{hash:032x}"))?,
@@ -204,7 +221,7 @@ impl ExposedRemovals {
             return Ok(());
         }
         let began = self.clock.elapsed();
-        let check = || Box::pin(self.check_store(mount, key));
+        let check = || Box::pin(self.check_store(mount, key, began.saturating_sub(age)));
         // Not after the notification, to which a program may react by removing the file.
         let is_checked = self.is_member_away();
         let early = async { if is_checked { check().await } else { Ok(()) } };
@@ -237,8 +254,9 @@ impl ExposedRemovals {
         )))
     }
 
-    /// Waits while the store has the flag of `key`, and then fails if the file is gone.
-    async fn check_store(&self, mount: &Mount, key: &Key) -> Result<()> {
+    /// Waits while the store has the flag of `key`. Then fails if the file is gone, although nobody
+    /// has deleted it `since` the write began.
+    async fn check_store(&self, mount: &Mount, key: &Key, since: Duration) -> Result<()> {
         let flag = self.flag_of(mount, key)?;
         let deadline = self.clock.elapsed() + REMOVAL_WAIT_MAX;
         while exists(&*flag.store, &flag.key).await? == Some(true) {
@@ -248,13 +266,27 @@ impl ExposedRemovals {
             }
             waiting(Wait::Peer, self.clock.sleep(POLL_INTERVAL)).await;
         }
-        if exists(&*mount.storage.foreground(), key).await? == Some(false) {
+        if exists(&*mount.storage.foreground(), key).await? == Some(false)
+            && !self.is_deleted(mount, key, since).await
+        {
             return Err(Error::unavailable(format!(
                 "{} was removed during the write, perhaps by a move on another node; try again",
                 mount.record.store_uri(key)
             )));
         }
         Ok(())
+    }
+
+    /// Returns whether a node that responds has been deleting `key` at any time `since`.
+    async fn is_deleted(&self, mount: &Mount, key: &Key, since: Duration) -> bool {
+        let age = self.clock.elapsed().saturating_sub(since);
+        let peers = self.router.peers(mount).map(|it| it.reachable()).unwrap_or_default();
+        let ask =
+            |node| self.router.tell(mount, node, PeerOperation::FindDeletion(key.clone(), age));
+        self.deletions.overlaps(file_id(mount, key), age)
+            || FuturesUnordered::from_iter(peers.into_iter().map(ask))
+                .any(|it| ready(matches!(it, Ok(PeerResponse::Deletion { is_found: true }))))
+                .await
     }
 }
 
@@ -313,6 +345,11 @@ impl Records {
             self.ended.pop_front();
         }
     }
+}
+
+/// Returns the id that a file has by all of its names.
+fn file_id(mount: &Mount, key: &Key) -> FileId {
+    FileId::of_uri(&mount.record.store_uri(key))
 }
 
 /// Returns whether a move's removal may take a newer version of `key`. A marker has no data.

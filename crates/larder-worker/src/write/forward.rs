@@ -140,7 +140,7 @@ impl Forwarder {
         let is_write = writes_file(&effect, &method);
         let request =
             PassthroughRequest { name, method, query, headers, length, body, trailer, signer };
-        let response = mount.record_result(mount.storage.forward(request).await);
+        let response = self.send(&mount, &effect, request).await;
         if response.is_err() {
             self.publisher.publish_changes(&mount, &changed_by(&effect)).await;
         }
@@ -180,6 +180,25 @@ impl Forwarder {
             }
             (effect, _) => Ok(self.deferred_reply(sent, response, effect, source)),
         }
+    }
+
+    /// Sends a request to the store, and records it if it deletes files.
+    async fn send(
+        &self,
+        mount: &Mount,
+        effect: &Effect,
+        request: PassthroughRequest,
+    ) -> Result<PassthroughResponse> {
+        let deleted = match effect {
+            Effect::Change(keys) if !writes_file(effect, &request.method) => keys.as_slice(),
+            _ => &[],
+        };
+        let deletion = self.publisher.removals.begin_deletion(mount, deleted);
+        let response = mount.record_result(mount.storage.forward(request).await)?;
+        if response.status.is_success() {
+            deletion.record_success();
+        }
+        Ok(response)
     }
 
     fn announce_part(&self, mount: &Arc<Mount>, effect: &Effect) {

@@ -10,7 +10,8 @@
 //! - `forward` passes S3 requests through to an S3 store.
 //! - `multipart` uploads a file in parts.
 //! - `move_locks` holds back changes during a move, and `lock_table` has those barriers.
-//! - `exposed_removals` protects the writes that such a barrier has not reached.
+//! - `exposed_removals` protects the writes that such a barrier has not reached, and
+//!   `deletions` tells the removal of a move from one that a user has asked for.
 //! - `renames` lets the open files of other mounts follow a rename.
 //!
 //! Each change runs in its own task (`task`), because the caller may be cancelled after the store
@@ -23,6 +24,7 @@ mod change_log;
 mod condition;
 mod copy;
 mod copy_proof;
+mod deletions;
 mod digest;
 mod exposed_removals;
 mod forward;

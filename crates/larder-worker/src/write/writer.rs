@@ -163,8 +163,14 @@ impl Writer {
             let _permit = mount.storage.acquire_write_permit().await;
             let started = this.clock.timestamp();
             let urgency = urgency(removal.is_bulk);
+            let deletion = matches!(removal.only_if, RemovalCondition::None).then(|| {
+                this.publisher.removals.begin_deletion(&mount, std::slice::from_ref(&path.key))
+            });
             let remove = mount.storage.remove(&path.key, &removal.only_if, urgency);
             let removed = fenced(fence, remove.map(|it| mount.record_result(it)).boxed()).await;
+            if let Some(deletion) = deletion.filter(|_| removed.is_ok()) {
+                deletion.record_success();
+            }
             if let Some(barrier) = &mut barrier {
                 barrier.end(&removed).await;
             }
