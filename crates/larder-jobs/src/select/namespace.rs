@@ -26,9 +26,9 @@ impl Namespace {
         }
     }
 
-    /// Describes a server without a mount point, by the name and canonical URI of each store.
-    pub fn of_stores(stores: Vec<(String, String)>) -> Self {
-        Self { stores, mount_point: None }
+    /// Describes a server by the name and canonical URI of each store.
+    pub fn of_stores(stores: Vec<(String, String)>, mount_point: Option<MountPoint>) -> Self {
+        Self { stores, mount_point }
     }
 
     /// Converts a path or a URI that was typed without a working directory. A name that is a mount

@@ -15,7 +15,7 @@ use std::{
 
 use larder_async_trait::async_trait;
 use larder_client::Filesystem;
-use larder_core::{Error, MountName, Path, Result, StoreKind};
+use larder_core::{Error, MountName, MountPoint, Path, Result, StoreKind};
 use larder_fuse::WriteBackPolicy;
 use larder_jobs::Namespace;
 use larder_staging::StagingBacklog;
@@ -46,7 +46,8 @@ pub(super) struct WriteBack {
 pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
     let stores =
         config.mount.iter().filter_map(|it| Some((it.name.to_string(), canonical(&it.uri).ok()?)));
-    let namespace = Namespace::of_stores(stores.collect());
+    let mount_point = config.fuse.mountpoint.clone().map(|path| MountPoint { path, root: None });
+    let namespace = Namespace::of_stores(stores.collect(), mount_point);
     let parse = |text: &String| {
         let invalid = |problem: &str| Error::invalid(format!("write-back for '{text}': {problem}"));
         let path = namespace.larder_path(text).and_then(|it| it.parse::<Path>());
