@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use larder_core::request::{Phase, RequestReport};
-use larder_protocol::wire::message::Explanation;
+use larder_protocol::wire::{dataset::PinReport, message::Explanation};
 use serde::{Deserialize, Serialize};
 
 /// The requests in progress that have had to wait.
@@ -59,6 +59,9 @@ pub struct ExplainResponse {
     /// The requests that are waiting for the path, or for names below it.
     #[serde(default)]
     pub waiting_requests: WaitingRequests,
+    /// The pins at and above the path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<PinReport>,
 }
 
 impl WaitingRequest {

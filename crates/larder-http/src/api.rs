@@ -154,7 +154,7 @@ async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainRes
         return Err(Error::new(ErrorKind::IsADirectory, message).into());
     }
     let waiting_requests = waiting_for(&call.context.filesystem, &path, &Viewer::of(&call.caller));
-    Ok(Json(ExplainResponse { explanation, waiting_requests }))
+    Ok(Json(ExplainResponse { explanation, waiting_requests, pins: Vec::new() }))
 }
 
 async fn dataset(call: Call, PathParam(path): PathParam) -> JsonReply<DatasetReport> {

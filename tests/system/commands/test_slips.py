@@ -201,6 +201,8 @@ def test_the_pin_of_a_rule_is_a_pin_like_any_other(node):
     node.cli("load", "/lake")
     assert pins(node) == ["/lake/train", "/lake/train-v2"]
     assert "pinned     /lake/train, up to 100 MiB, by its rule" in node.cli("explain", "/lake/train").stdout
+    assert "pinned     /lake/train, up to 100 MiB" in node.cli("explain", "/lake/train/a").stdout
+    assert "left for pins" in refusal(node, "rules", "set", "/lake/train", "--pin", "1PiB")
     assert "has pinned files" in refusal(node, "free", "-r", "/lake/train") and is_warm(node, "/lake/train")
     assert "stays pinned by a rule of the configuration" in refusal(node, "pins", "--release", "/lake/train-v2")
     node.cli("pins", "--release", "/lake/train")

@@ -182,7 +182,8 @@ pub(crate) async fn cat(call: Call, Params(query): Params<CatQuery>) -> Result<R
 async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainResponse> {
     let explanation = call.context.filesystem.explain(&call.caller, &path).await?;
     let waiting_requests = waiting_for(&call.context.filesystem, &path, &Viewer::of(&call.caller));
-    Ok(Json(ExplainResponse { explanation, waiting_requests }))
+    let pins = call.context.jobs.pins_over(&path);
+    Ok(Json(ExplainResponse { explanation, waiting_requests, pins }))
 }
 
 async fn bench(call: Call, JsonBody(body): JsonBody<BenchBody>) -> Result<Response, ApiError> {

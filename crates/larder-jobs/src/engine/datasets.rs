@@ -10,12 +10,12 @@ use larder_protocol::{
     mounts::MountRecord,
     wire::{
         bill::RevalidationCost,
-        dataset::{DatasetReport, PinReport, RoomRequest, RuleReport},
+        dataset::{DatasetReport, PinReport, RuleReport},
         job::{Job, JobKind, JobOptions},
     },
 };
 
-use crate::{JobSpec, Jobs, kinds::load::check_room, survey::Survey, task::context::user, zones};
+use crate::{JobSpec, Jobs, survey::Survey, task::context::user, zones};
 use crate::{location::directory::Location, state::pins::is_within};
 
 /// How long the members must stay the same before pinned data is loaded again.
@@ -36,6 +36,12 @@ impl Jobs {
     /// Returns the pins in effect.
     pub fn pins(&self) -> Vec<PinReport> {
         self.0.pins.all()
+    }
+
+    /// Returns the pins at and above `path`.
+    pub fn pins_over(&self, path: &Path) -> Vec<PinReport> {
+        let covers = |it: &str| it == "/" || it.parse().is_ok_and(|it: Path| it.covers(path));
+        self.pins().into_iter().filter(|it| covers(&it.path)).collect()
     }
 
     fn pins_of_loads(&self) -> Vec<PinReport> {
@@ -172,33 +178,9 @@ impl Jobs {
         }
         let path: Path = path.trim_end_matches('/').parse()?;
         let caller = user(*uid);
-        let covered = zones::covered(filesystem, &path.mount, &options.zones);
-        let is_everywhere = options.is_everywhere
-            || self.pins().iter().any(|it| it.is_everywhere && it.path == path.to_string());
-        let rooms = covered.iter().filter_map(|it| self.room_for_pin(&path, it, is_everywhere));
-        let room = rooms.min();
         let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
-        check_room(bytes, room.as_ref())?;
+        self.0.pins.check_room(&path, bytes, options)?;
         if options.is_dry_run { Ok(()) } else { self.0.pins.pin(&path, bytes, None, options).await }
-    }
-
-    /// Returns how many bytes a pin of `path` may have in `zone`, and what limits that.
-    fn room_for_pin(&self, path: &Path, zone: &Zone, is_everywhere: bool) -> Option<(u64, String)> {
-        let room = |is_everywhere| {
-            let request = RoomRequest { path, key: None, pins: true, is_everywhere, zone: None };
-            zones::room_in(&self.0.filesystem, zone, request)
-        };
-        let (total, total_limit) = room(false)?;
-        let (smallest, node_limit) = room(true)?;
-        // A pin on every node takes the same part of the zone's room as of the smallest node's.
-        let copies = total.max(1) as f64 / smallest.max(1) as f64;
-        let left = total.saturating_sub(self.0.pins.bytes_beside(path, &zone.name, copies));
-        let rule = self.pins().into_iter().filter(|it| it.is_rule).max_by_key(|it| it.bytes);
-        let beside = rule.map(|it| format!(" beside the rule for {}", it.path)).unwrap_or_default();
-        Some(match is_everywhere {
-            true => ((left as f64 / copies) as u64, node_limit + &beside),
-            false => (left, total_limit + &beside),
-        })
     }
 
     /// Loads the pinned data again after a start or a change of owners, on the lowest node. The

@@ -78,7 +78,13 @@ pub(crate) async fn resolve(
     }
     let columns = snapshot.columns(&options.columns)?;
     match pins.zip(options.pin) {
-        Some((pins, true)) => pins.pin(&snapshot.directory, 0, Some(&snapshot), job).await?,
+        Some((pins, true)) => {
+            // The size of single columns is known only once they are loaded.
+            let parquet_files = snapshot.parquet_files.iter().filter(|_| columns.is_empty());
+            let bytes = snapshot.whole_files.iter().chain(parquet_files).map(|it| it.length).sum();
+            pins.check_room(&snapshot.directory, bytes, job)?;
+            pins.pin(&snapshot.directory, 0, Some(&snapshot), job).await?;
+        }
         Some((pins, false)) => pins.release(|it| *it == snapshot.directory).await?,
         None => {}
     }

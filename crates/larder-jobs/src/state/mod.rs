@@ -4,6 +4,7 @@
 pub(crate) mod lease;
 pub(crate) mod ledger;
 mod pin;
+mod pin_room;
 pub(crate) mod pins;
 pub(crate) mod range_table;
 pub(crate) mod rate;

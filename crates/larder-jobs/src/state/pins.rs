@@ -14,7 +14,7 @@ use std::{
 
 use futures::FutureExt;
 use larder_client::dataset::RoomRequest;
-use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
+use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal, directory};
 use larder_core::{ByteSize, Error, Key, Path, Result, UnixMillis, unblock};
 use larder_protocol::{
     member::WorkerId,
@@ -62,7 +62,7 @@ struct AppliedPin {
 pub(crate) struct Pins {
     id: WorkerId,
     map: Arc<ReplicatedMap>,
-    filesystem: Arc<Filesystem>,
+    pub(super) filesystem: Arc<Filesystem>,
     replicator: OnceLock<Arc<Replicator>>,
     applied: tokio::sync::Mutex<AppliedPins>,
 }
@@ -218,24 +218,6 @@ impl Pins {
         self.pins().into_values().filter(Pin::is_held).map(describe).collect()
     }
 
-    /// Returns the room that a zone's pins take beside one of `path`. A pin on every
-    /// node counts as so many `copies`.
-    pub(crate) fn bytes_beside(&self, path: &Path, zone: &str, copies: f64) -> u64 {
-        let mut pins: Vec<_> = self.pins().into_values().filter(Pin::is_held).collect();
-        pins.retain(|it| zones::selects(it.zones(), zone));
-        let overlaps =
-            |it: &mut Pin| is_within(&it.directory, path) || is_within(path, &it.directory);
-        // The pin of `path` has one copy of the files that it shares with these.
-        let nested =
-            pins.extract_if(.., overlaps).filter(|it| it.is_everywhere() && it.directory != *path);
-        let further_copies: f64 = nested.map(|it| it.bytes as f64 * (copies - 1.0)).sum();
-        let is_inner =
-            |pin: &Pin| pins.iter().any(|it| it != pin && it.directory.covers(&pin.directory));
-        let outermost = pins.iter().filter(|it| it.is_everywhere() || !is_inner(it));
-        let size = |it: &Pin| it.bytes as f64 * if it.is_everywhere() { copies } else { 1.0 };
-        (outermost.map(size).sum::<f64>() + further_copies) as u64
-    }
-
     /// Sets or removes the rule for `path`.
     pub(crate) async fn set_rule(&self, path: &str, rule: Option<&RuleReport>) -> Result<()> {
         let overlaps = |pin: &Pin| {
@@ -248,7 +230,10 @@ impl Pins {
             Some(rule) if !rule.cache && self.pins().values().any(overlaps) => {
                 return Err(Error::invalid(format!("{path} has pinned files; see `larder pins`")));
             }
-            Some(rule) => self.filesystem.admin().check_rule(rule)?,
+            Some(rule) => {
+                self.filesystem.admin().check_rule(rule)?;
+                self.check_room_for_rule(rule)?;
+            }
             None if self.rules().iter().any(|it| it.path == path) => {}
             None => {
                 return Err(Error::not_found(format!(
@@ -330,9 +315,7 @@ impl Pins {
                 tracing::warn!(%error, "failed to apply pins and rules");
             }
             // Wait after reading the members and capacities, so that the ring has followed them.
-            let mounts = self.filesystem.mounts();
-            let mount = mounts.iter().max_by_key(|it| it.is_shared);
-            let root = mount.and_then(|it| format!("/{}", it.name).parse().ok());
+            let root = self.any_directory();
             let room = |path| {
                 self.filesystem.admin().room(RoomRequest {
                     path,
@@ -354,6 +337,12 @@ impl Pins {
         }
     }
 
+    /// Returns a directory by which to ask for the room of the whole cache.
+    pub(super) fn any_directory(&self) -> Option<Path> {
+        let mounts = self.filesystem.mounts();
+        mounts.iter().max_by_key(|it| it.is_shared).map(|it| directory::root(it.name.clone()))
+    }
+
     /// Saves and applies entries here and on the reachable peers. The others catch up later.
     async fn confirm(&self, keys: &[String]) -> Result<()> {
         match self.replicator.get() {
@@ -363,7 +352,7 @@ impl Pins {
     }
 
     /// Returns the entries that apply to this node.
-    fn pins(&self) -> BTreeMap<String, Pin> {
+    pub(super) fn pins(&self) -> BTreeMap<String, Pin> {
         let applies = |pin: &Pin| {
             let mount = self.filesystem.mount(&pin.directory.mount);
             pin.node.is_none_or(|node| node == self.id)

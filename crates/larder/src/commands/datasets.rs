@@ -37,15 +37,13 @@ pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
         [_] => "the zone",
         _ => "the coldest zone",
     };
-    let pins = it.pins.iter().map(describe_pin).reduce(|all, it| format!("{all}; {it}"));
-    let pins = pins.as_deref().unwrap_or("no; `larder load --pin` would do that");
     let cost = it.load_cost.map(|it| format!(", at a cost of {}", display::cost(Some(it))));
     let requests = display::count(it.load_requests, "request") + &cost.unwrap_or_default();
     let mut lines = vec![
         format!("path       {path}"),
         format!("size       {about}{}, {}", display::count(it.files, "file"), ByteSize(it.bytes)),
         format!("cached     {} in {place}{sample}", cached_percent(it.cached)),
-        format!("pinned     {pins}"),
+        format!("pinned     {}", describe_pins(&it.pins)),
         format!("rule       {}", it.rule.as_ref().map_or("none".to_owned(), display::rule)),
         format!("to load    {} in {requests}", ByteSize(it.load_bytes)),
     ];
@@ -86,6 +84,11 @@ fn describe_zone(ZoneReport { name, is_reachable, cached, load_bytes }: &ZoneRep
         false => "unreachable".to_owned(),
     };
     format!("zone       '{}': {state}", display::sanitize(name))
+}
+
+pub(super) fn describe_pins(pins: &[PinReport]) -> String {
+    let all = pins.iter().map(describe_pin).reduce(|all, it| format!("{all}; {it}"));
+    all.unwrap_or_else(|| "no; `larder load --pin` would do that".to_owned())
 }
 
 fn describe_pin(pin: &PinReport) -> String {

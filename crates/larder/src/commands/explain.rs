@@ -84,6 +84,9 @@ pub(super) async fn run(
         format!("rule       {rule}"),
     ];
     output::line(&lines.join("\n"))?;
+    if !response.pins.is_empty() {
+        output::line(&format!("pinned     {}", datasets::describe_pins(&response.pins)))?;
+    }
     explanation.holders.iter().try_for_each(|holder| {
         output::line(&format!("held by    node {}, {}", holder.node, ByteSize(holder.bytes)))
     })?;
