@@ -5,7 +5,7 @@
 //! pending uploads. Another store on that mount point must not find that cache or those uploads.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     env,
     path::{Path, PathBuf},
 };
@@ -69,7 +69,7 @@ pub(crate) fn select_server(
     let selected = match (command, &global.state) {
         // Such an `up` brings a node back, as the advice after a crash says.
         (Command::Up(_), None) if is_bare_up() && !has_other_node(global, sources) => {
-            only_state().filter(|it| lock_holder(it).is_none())
+            only_state().ok().flatten().filter(|it| lock_holder(it).is_none())
         }
         (Command::Up(_), Some(named)) => state_of_mounted(named),
         (Command::Up(_) | Command::Keep(_) | Command::Csi(_), _) => None,
@@ -82,9 +82,9 @@ pub(crate) fn select_server(
         (Command::Config(_) | Command::Doctor(_), None) => {
             implied_state().filter(|_| !has_other_server(global, sources))
         }
-        (_, None) => {
-            implied_state().or_else(only_state).filter(|_| !has_other_server(global, sources))
-        }
+        (Command::Completions { .. } | Command::Man { .. }, None) => None,
+        (_, None) if has_other_server(global, sources) => None,
+        (_, None) => implied_state().map_or_else(only_state, |it| Ok(Some(it)))?,
     };
     if selected.is_some() {
         global.state = selected;
@@ -101,11 +101,19 @@ fn implied_state() -> Option<PathBuf> {
         .find_map(|argument| state_of_mounted(&larder_mount_point(&paths::absolute(&argument)?)?))
 }
 
-/// Returns the state directory of this user's standalone mount, if there is exactly one.
-fn only_state() -> Option<PathBuf> {
-    let mounts = larder_fuse::mount_table().ok()?.into_iter().filter(MountLine::is_larder);
-    let mut states = BTreeSet::from_iter(mounts.filter_map(|it| state_of_mounted(&it.point)));
-    states.pop_first().filter(|_| states.is_empty())
+/// Returns the state directory of this user's standalone mount, if there is one.
+///
+/// Fails if there are several.
+fn only_state() -> CliResult<Option<PathBuf>> {
+    let mounts = larder_fuse::mount_table().into_iter().flatten().filter(MountLine::is_larder);
+    let mut points =
+        BTreeMap::from_iter(mounts.filter_map(|it| Some((state_of_mounted(&it.point)?, it.point))));
+    if points.len() > 1 {
+        let flags = Vec::from_iter(points.values().map(|it| format!("--state {}", it.display())));
+        let flags = flags.join(" or ");
+        return Err(CliError::usage(format!("you have several mounts; choose one with {flags}")));
+    }
+    Ok(points.pop_first().map(|(state, _)| state))
 }
 
 fn has_other_server(global: &GlobalArgs, sources: &ArgSources) -> bool {
