@@ -12,7 +12,7 @@ use toml::Value;
 
 use crate::{
     cache_argument::CacheArgument,
-    config::{Config, ConfigLayers, path_to_str, resolve_paths},
+    config::{AppliedConfig, Config, ConfigLayers, ConfigText, path_to_str, resolve_paths},
     global_arguments::{ArgSources, GlobalArgs},
     launch_settings::LaunchSettings,
     output,
@@ -42,6 +42,8 @@ pub struct EffectiveConfig {
     pub state: PathBuf,
     /// How the FUSE mount appears, which only flags can change.
     pub(crate) view: View,
+    /// The text of the file.
+    pub(crate) applied: Arc<AppliedConfig>,
     command_line: Arc<CommandLine>,
 }
 
@@ -62,10 +64,33 @@ impl EffectiveConfig {
         overrides: Option<&Overrides>,
         sources: &ArgSources,
     ) -> Result<Self> {
-        let mut layers = ConfigLayers::with_defaults();
         let file = global.config.clone().or_else(user_config_file);
-        if let Some(file) = &file {
-            layers.apply_file(file)?;
+        let file = file.map(ConfigText::read).transpose()?;
+        Self::merge(AppliedConfig { file }, global, overrides, sources)
+    }
+
+    /// Like [`Self::load`], for `larder up`. A server that the keeper has started gets the file as
+    /// its predecessor had applied it.
+    pub fn load_to_start(
+        global: &GlobalArgs,
+        overrides: &Overrides,
+        sources: &ArgSources,
+    ) -> Result<Self> {
+        match AppliedConfig::of_predecessor() {
+            Some(applied) => Self::merge(applied, global, Some(overrides), sources),
+            None => Self::load(global, Some(overrides), sources),
+        }
+    }
+
+    fn merge(
+        applied: AppliedConfig,
+        global: &GlobalArgs,
+        overrides: Option<&Overrides>,
+        sources: &ArgSources,
+    ) -> Result<Self> {
+        let mut layers = ConfigLayers::with_defaults();
+        if let Some(ConfigText { path, text }) = &applied.file {
+            layers.apply_text(path, text)?;
         }
         if let Some(state) = &global.state {
             layers.set("", "state", path_to_str(state)?, sources.source_of("state"))?;
@@ -85,7 +110,8 @@ impl EffectiveConfig {
             overrides: overrides.cloned(),
             sources: sources.clone(),
         });
-        Ok(Self { config, layers, file, state, view, command_line })
+        let file = applied.file.as_ref().map(|it| it.path.clone());
+        Ok(Self { config, layers, file, state, view, applied: applied.into(), command_line })
     }
 
     /// Loads the configuration of this server again: the same file, under the same flags and
@@ -280,8 +306,11 @@ fn apply_mounts_and_caches(
     for (setting, names) in [("shared", &overrides.shared), ("writable", &overrides.writable)] {
         for name in names {
             if !layers.has_mount(name) {
-                let wrong = format!("--{setting} {name}: no mount has this name");
-                return Err(Error::invalid(wrong));
+                return Err(Error::invalid(format!(
+                    "--{setting} {name}: no mount has this name in --mount or the configuration \
+                     file; flags are not merged with those of the last start, so add --mount \
+                     {name}=URI, or use `larder mount set` on a running node"
+                )));
             }
             let values = vec![("name", Value::from(name.as_str())), (setting, Value::from(true))];
             layers.add("mount", values, sources.source_of(setting))?;

@@ -74,6 +74,34 @@ def test_only_a_detached_server_is_started_again(host, bucket, ports, mounted):
     until(lambda: host.processes() == {})
 
 
+def test_a_dead_server_comes_back_without_the_edits_that_were_not_reloaded(host, bucket, ports):
+    def add_mount(name):
+        host.run(f"printf '[[mount]]\\nname = \"{name}\"\\nuri = \"s3://{bucket}\"\\n' >> /mnt/larder.toml")
+
+    add_mount("lake")
+    host.run(f"larder up -d {ports} --config /mnt/larder.toml")
+    add_mount("pond"), host.run("larder reload; cp /mnt/larder.toml /mnt/good.toml; echo '[[mou' >> /mnt/larder.toml")
+    os.kill(host.servers()[0], signal.SIGKILL)
+    until(lambda: host.attempt("timeout 5 larder ls /pond").returncode == 0)
+    assert "larder.toml:7" in host.attempt("larder restart").stderr
+    host.run("cp /mnt/good.toml /mnt/larder.toml"), add_mount("pool"), host.run("larder restart")
+    assert [name for name, _ in mounts(host)] == ["lake", "pond", "pool"]
+
+
+def test_wrong_turns_beside_remembered_or_several_nodes_get_the_right_advice(host, bucket, ports):
+    host.run(f"mkdir /mnt/a /mnt/b; larder mount s3://{bucket} /mnt/a; larder mount s3://{bucket} /mnt/b")
+    refused = host.attempt("larder status")
+    assert refused.returncode == 2 and "--state /mnt/a" in refused.stderr and "larder up" not in refused.stderr
+    host.run(f"larder up -d {ports} --mount lake=s3://{bucket}; larder status; larder stop")
+    assert "add --mount lake=URI" in host.attempt("larder up -d --writable lake").stderr
+
+
+def test_write_back_takes_a_path_on_the_mount(host, bucket, ports):
+    start = f"larder up -d {ports} --mount lake=s3://{bucket} --fuse /mnt/m --write-back /mnt/m/lake/runs"
+    assert "add --writable lake" in host.attempt(f"mkdir /mnt/m; {start}").stderr
+    host.run(f"{start} --writable lake")
+
+
 def test_a_node_whose_settings_cannot_be_remembered_does_not_start(host, bucket, ports):
     host.run(f"larder up -d {ports} --mount lake=s3://{bucket}; larder stop")
     (obstacle := host.home / ".local/state/larder/settings.next").mkdir()

@@ -1,18 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Layered configuration values, each tagged with the layer that set it.
 
-use std::{cmp::Reverse, collections::BTreeMap, fs, io, path::Path};
+use std::{cmp::Reverse, collections::BTreeMap, path::Path};
 
-use larder_core::{Error, Result};
+use larder_core::Result;
 use larder_settings::{Field, Section, Shape};
 use larder_ufs::location::redact_credentials;
 use serde::de::DeserializeOwned;
 use toml::Value;
 
 use super::settings::Config;
-
-/// Maximum size of a configuration file in bytes.
-const FILE_LENGTH_MAX: u64 = 1 << 20;
 
 /// The source of a configuration value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
@@ -124,15 +121,7 @@ impl ConfigLayers {
     ///
     /// Fails with `Invalid` if the file cannot be read, or with one line for each error in it.
     pub fn apply_file(&mut self, path: &Path) -> Result<()> {
-        let shown = path.display();
-        let unreadable = |error: io::Error| {
-            Error::invalid(format!("failed to read configuration file {shown}")).with_source(error)
-        };
-        if fs::metadata(path).map_err(unreadable)?.len() > FILE_LENGTH_MAX {
-            return Err(Error::invalid(format!("{shown} is too large to be a configuration file")));
-        }
-        let text = fs::read_to_string(path).map_err(unreadable)?;
-        self.apply_text(path, &text)
+        self.apply_text(path, &super::ConfigText::read(path.to_owned())?.text)
     }
 
     /// Sets one value in a section that appears only once.

@@ -6,6 +6,7 @@
 //! and typo suggestions are derived from that declaration. Settings never contain secrets, only the
 //! paths of credentials files.
 
+mod applied;
 mod capacity;
 mod changes;
 mod file;
@@ -17,6 +18,7 @@ mod settings;
 mod tests;
 mod value;
 
+pub(crate) use applied::{AppliedConfig, ConfigText, RELAUNCH_VARIABLE};
 pub use capacity::Capacity;
 pub(crate) use capacity::parse_percent;
 pub(crate) use changes::SettingChange;

@@ -12,7 +12,7 @@ use std::{
     io,
     net::SocketAddr,
     os::unix::{ffi::OsStrExt, process::CommandExt},
-    path::{self, PathBuf},
+    path::{self, Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
     time::Duration,
@@ -35,9 +35,11 @@ use super::{
     validation::Predecessor,
 };
 use crate::{
+    config::RELAUNCH_VARIABLE,
     effective::EffectiveConfig,
     exit::CliError,
     machine::{DeferredSignals, OpenDescriptors},
+    state::{OUTPUT, StateDirectory},
 };
 
 /// Time limit for the successor's checks.
@@ -63,14 +65,15 @@ impl Invocation {
         Self { binary, arguments: arguments.collect(), inherited: OpenDescriptors::list() }
     }
 
-    /// Returns what starts this server again, with its output in `log`.
-    pub(super) fn command(&self, log: PathBuf) -> io::Result<ServerCommand> {
+    /// Returns what starts this server again after its death.
+    pub(super) fn command(&self, state: &StateDirectory) -> io::Result<ServerCommand> {
+        let relaunch = (RELAUNCH_VARIABLE.into(), path::absolute(state.path(""))?.into());
         Ok(ServerCommand {
             binary: self.binary.clone().into(),
             arguments: self.arguments.clone(),
-            environment: env::vars_os().collect(),
+            environment: env::vars_os().chain([relaunch]).collect(),
             directory: env::current_dir()?.into(),
-            log: path::absolute(log)?.into(),
+            log: path::absolute(state.path(OUTPUT))?.into(),
         })
     }
 
@@ -78,10 +81,17 @@ impl Invocation {
     pub(super) fn exec(&self) -> CliError {
         self.inherited.close_others_on_exec();
         DeferredSignals::block();
-        let error = Command::new(&self.binary).args(&self.arguments).exec();
+        let error = self.successor(&self.binary).exec();
         // The file has changed since it was checked. The running binary is better than none.
-        let _ = Command::new("/proc/self/exe").arg0(&self.binary).args(&self.arguments).exec();
+        let _ = self.successor("/proc/self/exe".as_ref()).arg0(&self.binary).exec();
         CliError::failed(format!("failed to run {}: {error}", self.binary.display()))
+    }
+
+    /// Returns the command of a planned successor, which reads the configuration file anew.
+    fn successor(&self, binary: &Path) -> Command {
+        let mut command = Command::new(binary);
+        command.args(&self.arguments).env_remove(RELAUNCH_VARIABLE);
+        command
     }
 
     /// Runs the successor's checks in a child process.
@@ -92,8 +102,8 @@ impl Invocation {
         let binary = self.binary.display();
         let predecessor =
             serde_json::to_string(predecessor).map_err(|it| refusal(it.to_string()))?;
-        let mut command = tokio::process::Command::new(&self.binary);
-        command.args(&self.arguments).arg("--preflight").arg(predecessor);
+        let mut command = tokio::process::Command::from(self.successor(&self.binary));
+        command.arg("--preflight").arg(predecessor);
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
         let output = timeout(CHECK_WAIT_MAX, output)
             .await

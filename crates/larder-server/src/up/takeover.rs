@@ -26,11 +26,7 @@ use larder_staging::StagingBacklog;
 use tokio::{runtime, time::timeout};
 
 use super::{restart::Invocation, signals::Ending};
-use crate::{
-    config::Config,
-    server_arguments::Up,
-    state::{OUTPUT, StateDirectory},
-};
+use crate::{config::Config, server_arguments::Up, state::StateDirectory};
 
 /// The name of the S3 listener's descriptor.
 const S3: &str = "s3";
@@ -90,8 +86,7 @@ impl Takeover {
         // Whoever has started any other server also starts the next one.
         if options.detached
             && !keeps_mount
-            && let Err(error) =
-                invocation.command(state.path(OUTPUT)).and_then(|it| own.set_relaunch(&it))
+            && let Err(error) = invocation.command(state).and_then(|it| own.set_relaunch(&it))
         {
             tracing::warn!(%error, "nothing will start this server again if it dies");
         }

@@ -113,14 +113,15 @@ pub(crate) fn run(arguments: Arguments, sources: &ArgSources) -> CliResult {
 
 fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> CliResult {
     let format = if everywhere.json { Format::Json } else { Format::Text };
-    let load_config = |overrides| EffectiveConfig::load(&everywhere, overrides, sources);
     let state = || state_directory(&everywhere, sources);
     match command {
         Command::Completions { shell } => completions::run(shell),
         Command::Man { markdown: true, .. } => man::markdown(),
         Command::Man { directory, .. } => man::run(directory.as_deref()),
         Command::Config(subcommand) => config::run(&subcommand, format, everywhere, sources),
-        Command::Up(it) => start(load_config(Some(&it.overrides))?, &it, format),
+        Command::Up(it) => {
+            start(EffectiveConfig::load_to_start(&everywhere, &it.overrides, sources)?, &it, format)
+        }
         Command::Stop(it) => block_on(stop::run(&state()?, &it)),
         Command::Restart(it) => block_on(restart::run(&state()?, &it, format)),
         Command::Keep(it) => keep::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
