@@ -9,7 +9,7 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.harness import FULL, is_mounted, until
+from support.harness import is_mounted, until
 from support.idle import until_idle
 
 MIB = 1 << 20
