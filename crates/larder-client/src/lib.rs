@@ -39,6 +39,7 @@ mod map;
 mod mount_table;
 mod names;
 mod namespace;
+mod nested_listing;
 mod nowait;
 mod page_run;
 mod part_upload;
@@ -67,6 +68,7 @@ pub use larder_rights as rights;
 pub use map::MappedBytes;
 pub use mount_table::{MountChange, MountListener};
 pub use namespace::token_after;
+pub use nested_listing::mount_point_marker;
 pub use part_upload::PartUpload;
 pub use queued_uploads::{
     PeerQueues, QueuePermit, QueuedUploads, UploadScope, directory_part, has_marker_name,

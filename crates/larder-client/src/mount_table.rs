@@ -5,12 +5,12 @@
 use std::{
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use larder_core::{Error, FileId, Listeners, MountName, Path, Result, SnapshotName};
+use larder_core::{Error, FileId, Listeners, MountName, MountPoints, Path, Result, SnapshotName};
 use larder_protocol::mounts::MountRecord;
 use parking_lot::RwLock;
 
@@ -19,7 +19,7 @@ use crate::{discover::SnapshotDiscoverer, recall::KnownQueues};
 /// A change to an existing mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MountChange {
-    /// The mount has other settings, but the same files.
+    /// The mount has other settings, or other mounts inside it, but the same store.
     Settings,
     /// The mount was removed, or its name refers to another location.
     Location,
@@ -37,6 +37,9 @@ pub trait MountListener: Send + Sync {
 pub(crate) struct MountTable {
     /// Ordered by name.
     mounts: RwLock<Arc<[MountRecord]>>,
+    points: RwLock<Arc<MountPoints>>,
+    /// Spares requests the lock of `points` while all names are plain.
+    is_nested: AtomicBool,
     discoverer: OnceLock<Weak<dyn SnapshotDiscoverer>>,
     pub(crate) queues: KnownQueues,
     /// Counts the changes to existing mounts.
@@ -46,8 +49,12 @@ pub(crate) struct MountTable {
 
 impl MountTable {
     pub(crate) fn new(mounts: Vec<MountRecord>) -> Arc<Self> {
+        let mounts = ordered(mounts);
+        let points = MountRecord::points(&mounts);
         Arc::new(Self {
-            mounts: RwLock::new(ordered(mounts)),
+            mounts: RwLock::new(mounts),
+            is_nested: points.is_nested().into(),
+            points: RwLock::new(points.into()),
             discoverer: OnceLock::new(),
             queues: KnownQueues::default(),
             revision: AtomicU64::new(0),
@@ -64,16 +71,43 @@ impl MountTable {
     pub(crate) fn set_mounts(&self, mounts: Vec<MountRecord>) {
         let before = self.mounts();
         let after = ordered(mounts);
-        *self.mounts.write() = Arc::clone(&after);
+        let points = Arc::new(MountRecord::points(&after));
+        let inside = |points: &MountPoints, it: &MountRecord| points.below(&it.name.directory());
+        // Each mount is hidden in the outer one for at least as long as it is listed.
+        self.is_nested.fetch_or(points.is_nested(), Ordering::SeqCst);
+        let mut mounts = self.mounts.write();
+        let former = std::mem::replace(&mut *self.points.write(), Arc::clone(&points));
+        *mounts = Arc::clone(&after);
+        drop(mounts);
+        self.is_nested.store(points.is_nested(), Ordering::SeqCst);
         for old in before.iter() {
             let change = match after.binary_search_by(|new| new.name.cmp(&old.name)) {
-                Ok(at) if after[at] == *old => continue,
+                Ok(at) if after[at] == *old && inside(&former, old) == inside(&points, old) => {
+                    continue;
+                }
                 Ok(at) if after[at].location_id() == old.location_id() => MountChange::Settings,
                 Ok(_) | Err(_) => MountChange::Location,
             };
             self.revision.fetch_add(1, Ordering::SeqCst);
             self.listeners.for_each(|listener| listener.on_mount_change(&old.name, change));
         }
+    }
+
+    pub(crate) fn points(&self) -> Arc<MountPoints> {
+        Arc::clone(&self.points.read())
+    }
+
+    /// Returns the mount points, unless the first directory of every path is its mount.
+    pub(crate) fn nested_points(&self) -> Option<Arc<MountPoints>> {
+        self.is_nested.load(Ordering::SeqCst).then(|| self.points())
+    }
+
+    /// Mounts the snapshots that the path `text` leads into.
+    pub(crate) async fn discover_path(&self, text: &str) -> Result<()> {
+        for snapshot in self.points().possible_snapshots(text) {
+            self.discover(snapshot.mount_name().as_str()).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn add_listener(&self, listener: &Arc<dyn MountListener>) {

@@ -24,7 +24,7 @@ use crate::{
 
 /// Marks the continuation tokens that Larder generates for filtered listings. The store's own
 /// tokens are not passed on, because they could reveal names that the caller may not see.
-const AFTER: &str = "\0";
+pub(crate) const AFTER: &str = "\0";
 /// Maximum number of consecutive listing pages with no entry visible to the caller. Beyond this,
 /// the listing fails with `Denied`.
 const HIDDEN_MAX: usize = 1_000;
@@ -33,8 +33,8 @@ const HIDDEN_MAX: usize = 1_000;
 #[derive(Debug)]
 pub(crate) struct Namespace {
     worker: Arc<WorkerLink<dyn MetadataService>>,
-    mounts: Arc<MountTable>,
-    authorizer: Arc<Authorizer>,
+    pub(crate) mounts: Arc<MountTable>,
+    pub(crate) authorizer: Arc<Authorizer>,
     delegated: Arc<DelegatedAuth>,
 }
 
@@ -113,12 +113,7 @@ impl Namespace {
     }
 
     /// Returns a listing page without the names under prefixes that the caller may not list.
-    async fn filtered_page(&self, caller: &Caller, mut request: ListRequest) -> Result<ListReply> {
-        if let ListStart::Token(token) = &request.start
-            && let Some(name) = token.strip_prefix(AFTER)
-        {
-            request.start = ListStart::After(name.to_owned());
-        }
+    async fn filtered_page(&self, caller: &Caller, request: ListRequest) -> Result<ListReply> {
         let scope = Scope::Listing(Some(&request.prefix), request.delimiter.as_deref());
         let access_request =
             AccessRequest { action: action::LIST, mount: request.mount.as_str(), scope };
@@ -126,11 +121,10 @@ impl Namespace {
             !caller.is_incidental_lookup(&request.mount, &request.prefix)
                 && it.hides_some(&access_request)
         });
-        let Some(identity) = identity else { return self.worker.fetch_page(request).await };
+        let Some(identity) = identity else { return self.own_page(request).await };
         let mut start = request.start.clone();
         for _ in 0..HIDDEN_MAX {
-            let mut reply =
-                self.worker.fetch_page(ListRequest { start, ..request.clone() }).await?;
+            let mut reply = self.own_page(ListRequest { start, ..request.clone() }).await?;
             let page = Arc::make_mut(&mut reply.page);
             page.entries
                 .retain(|it| !identity.hides(&access_request, it.key.as_str(), &caller.context()));
@@ -146,11 +140,44 @@ impl Namespace {
             "too many entries of this listing are hidden from this key; list a longer prefix",
         ))
     }
+
+    /// Returns a listing page without the names that inner mounts hide.
+    async fn own_page(&self, request: ListRequest) -> Result<ListReply> {
+        let mut request = ListRequest { start: decoded(request.start), ..request };
+        let points = self.mounts.nested_points().filter(|it| it.hides_some(&request.mount));
+        let Some(points) = points else { return self.worker.fetch_page(request).await };
+        loop {
+            let mut reply = self.worker.fetch_page(request.clone()).await?;
+            let page = Arc::make_mut(&mut reply.page);
+            // A hidden directory may be large, so skip the rest of it.
+            if let Some(last) = page.last().filter(|_| page.next.is_some())
+                && let Some(point) = points.hiding(&request.mount, last).filter(|it| *it != last)
+            {
+                page.next = Some(format!("{AFTER}{point}/{}", char::MAX));
+            }
+            page.entries.retain(|it| points.hiding(&request.mount, it.key.name()).is_none());
+            page.prefixes.retain(|it| points.hiding(&request.mount, it).is_none());
+            match page.next.clone().filter(|_| page.last().is_none()) {
+                Some(token) => request.start = decoded(ListStart::Token(token)),
+                None => return Ok(reply),
+            }
+        }
+    }
+}
+
+/// Turns a token of Larder's own into the name that it stands for.
+pub(crate) fn decoded(start: ListStart) -> ListStart {
+    match &start {
+        ListStart::Token(token) if let Some(name) = token.strip_prefix(AFTER) => {
+            ListStart::After(name.to_owned())
+        }
+        _ => start,
+    }
 }
 
 /// Leaves the names beyond `max` to the next page. A cached page grows with the files that are
 /// written through Larder.
-fn truncate(page: &mut Arc<ListPage>, max: usize) {
+pub(crate) fn truncate(page: &mut Arc<ListPage>, max: usize) {
     while page.entries.len() + page.prefixes.len() > max.max(1) {
         let page = Arc::make_mut(page);
         match page.prefixes.last().map(String::as_str) == page.last() {

@@ -18,7 +18,7 @@ impl MountPoint {
     /// Returns the Larder path of `below`, which is relative to the mount point.
     pub fn larder_path(&self, below: &str) -> String {
         match &self.root {
-            Some(root) => format!("/{root}/{below}"),
+            Some(root) => root.join(below),
             None => format!("/{below}"),
         }
     }
@@ -26,7 +26,7 @@ impl MountPoint {
     /// Returns where `mount/key` is relative to the mount point, if that mount is shown.
     pub fn relative_path<'a>(&self, path: &'a str) -> Option<&'a str> {
         match &self.root {
-            Some(root) => path.strip_prefix(root.as_str())?.strip_prefix('/'),
+            Some(root) => path.strip_prefix(&root.directory()[1..]),
             None => Some(path),
         }
     }

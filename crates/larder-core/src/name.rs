@@ -12,15 +12,21 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Result};
+use crate::{Error, Result, path};
 
 /// Separates the origin from the label in a snapshot's mount name.
 const SEPARATOR: &str = "--";
 /// Separates the origin from the label in user input and output.
 const USER_SEPARATOR: char = '@';
 
-/// The name of a mount: 1 to 63 characters from `a-z 0-9 . - _`, starting with a letter or digit. A
-/// mount appears as a bucket over S3 and as a top-level directory over FUSE.
+/// The maximum length of a mount point in bytes.
+const POINT_LENGTH_MAX: usize = 255;
+
+/// The name of a mount, which is its place in the namespace.
+///
+/// A *plain* name is a top-level directory that is also valid as a bucket: 1 to 63 characters from
+/// `a-z 0-9 . - _`, starting with a letter or digit. Any other mount is named by its absolute path,
+/// such as `/` or `/data/logs`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 #[derive(derive_more::Debug, derive_more::Display)]
@@ -37,24 +43,68 @@ pub struct SnapshotName {
 }
 
 impl MountName {
-    /// Validates `name`.
+    /// Validates `name`. The paths `/lake` and `/lake/` give the plain name `lake`.
     ///
     /// Fails with `Invalid` if it does not follow the rules of [`MountName`].
     pub fn new(name: &str) -> Result<Self> {
-        let legal = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b".-_".contains(&c);
-        let has_valid_start = name.bytes().next().is_some_and(|c| c.is_ascii_alphanumeric());
-        if name.len() > 63 || !has_valid_start || !name.bytes().all(legal) {
+        let Some(path) = name.strip_prefix('/') else {
+            if !is_plain(name) {
+                return Err(Error::invalid(format!(
+                    "'{name}' is not a mount name; use 1 to 63 characters from a-z, 0-9, '.', \
+                     '-' and '_', starting with a letter or digit, or a path such as /data/logs"
+                )));
+            }
+            return Ok(Self(name.into()));
+        };
+        let bare = path.strip_suffix('/').unwrap_or(path);
+        let is_valid = |it: &str| !matches!(it, "" | "." | "..") && !it.contains(char::is_control);
+        if bare.len() > POINT_LENGTH_MAX || !(path.is_empty() || bare.split('/').all(is_valid)) {
             return Err(Error::invalid(format!(
-                "'{name}' is not a mount name; use 1 to 63 characters from a-z, 0-9, '.', '-' \
-                 and '_', starting with a letter or digit"
+                "{name:?} is not a mount point; use at most {POINT_LENGTH_MAX} bytes, without \
+                 `.`, `..`, `//` or control characters"
             )));
         }
-        Ok(Self(name.into()))
+        Ok(Self(if is_plain(bare) { bare } else { &name[..=bare.len()] }.into()))
+    }
+
+    /// Returns the name of a mount at `/`.
+    pub fn root() -> Self {
+        Self("/".into())
     }
 
     /// Parses a name as users write it: a mount name, or `ORIGIN@LABEL` for a snapshot.
     pub fn from_user_input(name: &str) -> Result<Self> {
-        Self::new(&SnapshotName::encode_user_input(name))
+        let (parent, last) = name.split_at(name.trim_end_matches('/').rfind('/').unwrap_or(0));
+        Self::new(&[parent, &SnapshotName::encode_user_input(last)].concat())
+    }
+
+    /// Returns whether this is a mount at `/`.
+    pub fn is_root(&self) -> bool {
+        &*self.0 == "/"
+    }
+
+    /// Returns whether this is a plain name, and not a path.
+    pub fn is_plain(&self) -> bool {
+        !self.0.starts_with('/')
+    }
+
+    /// Returns the absolute path of `key` in this mount.
+    pub fn join(&self, key: &str) -> String {
+        path::join(&self.0, key)
+    }
+
+    /// Returns the mount point, with a slash at each end.
+    pub fn directory(&self) -> String {
+        self.join("")
+    }
+
+    /// Returns the key at and below which this mount has the files of the absolute `path`. That is
+    /// the empty key if the mount point itself is at or below `path`.
+    pub fn overlap<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let own = self.0.trim_start_matches('/');
+        let path = path.strip_prefix('/').unwrap_or(path);
+        let directory = path.strip_suffix('/').unwrap_or(path);
+        relative(path, own).or_else(|| relative(own, directory).map(|_| ""))
     }
 
     /// Returns the name as a string.
@@ -70,7 +120,7 @@ impl SnapshotName {
     /// long.
     pub fn new(origin: &MountName, label: &str) -> Result<Self> {
         match MountName::new(&(Self::prefix(origin.as_str()) + label)) {
-            Ok(mount_name) if MountName::new(label).is_ok() && !label.contains(SEPARATOR) => {
+            Ok(mount_name) if is_plain(label) && !label.contains(SEPARATOR) => {
                 Ok(Self { origin: origin.clone(), mount_name })
             }
             _ => Err(Error::invalid(format!(
@@ -85,10 +135,13 @@ impl SnapshotName {
     /// Fails with `Invalid` if `mount_name` has no separator, or no label after the last one.
     pub fn parse(mount_name: &MountName) -> Result<Self> {
         match split(mount_name.as_str()) {
-            // `origin` needs no validation: any non-empty prefix of a valid mount name is itself
-            // valid.
-            Some((origin, label)) if !label.is_empty() => {
-                Ok(Self { origin: MountName(origin.into()), mount_name: mount_name.clone() })
+            Some((origin, label))
+                if !label.is_empty()
+                    && !label.contains('/')
+                    && let Ok(valid) = MountName::new(origin)
+                    && valid.as_str() == origin =>
+            {
+                Ok(Self { origin: valid, mount_name: mount_name.clone() })
             }
             _ => Err(Self::invalid(mount_name)),
         }
@@ -134,6 +187,20 @@ impl SnapshotName {
     }
 }
 
+fn is_plain(name: &str) -> bool {
+    let legal = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b".-_".contains(&c);
+    let has_valid_start = name.bytes().next().is_some_and(|c| c.is_ascii_alphanumeric());
+    name.len() <= 63 && has_valid_start && name.bytes().all(legal)
+}
+
+/// Returns what follows `directory` in `name`. Neither has a slash at its start.
+fn relative<'a>(name: &'a str, directory: &str) -> Option<&'a str> {
+    match name.strip_prefix(directory)? {
+        rest if directory.is_empty() || rest.is_empty() => Some(rest),
+        rest => rest.strip_prefix('/'),
+    }
+}
+
 /// Splits a snapshot's mount name into origin and label. Splits at the last separator, because the
 /// origin may contain separators but the label may not.
 #[inline]
@@ -172,6 +239,25 @@ mod tests {
             assert!(MountName::new(wrong).is_err(), "{wrong}");
         }
         assert!(MountName::from_user_input("lake@may@june").is_err());
+    }
+
+    #[test]
+    fn a_mount_point_has_one_name() {
+        for (typed, name, directory) in [
+            ("/", "/", "/"),
+            ("/lake/", "lake", "/lake/"),
+            ("/My Data", "/My Data", "/My Data/"),
+            ("/data/logs/", "/data/logs", "/data/logs/"),
+        ] {
+            assert_eq!((mount(typed).as_str(), &*mount(typed).directory()), (name, directory));
+        }
+        for wrong in ["//", "/a//b", "/a/../b", "/.", "/a\nb", "data/logs"] {
+            assert!(MountName::new(wrong).is_err(), "{wrong}");
+        }
+        for typed in ["/@may", "/a@b/logs@may"] {
+            let name = MountName::from_user_input(typed).and_then(|it| SnapshotName::parse(&it));
+            assert_eq!(name.expect("a snapshot name").to_string(), typed);
+        }
     }
 
     #[test]

@@ -101,8 +101,10 @@ impl Key {
 }
 
 /// A file or directory in Larder's namespace: `/mount/key`.
+///
+/// Only [`MountPoints`](crate::MountPoints) knows which mount has a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
-#[display("/{}/{}", self.mount, self.key)]
+#[display("{}{}", self.mount.directory(), self.key)]
 #[debug("Path({self})")]
 pub struct Path {
     /// The mount.
@@ -119,9 +121,17 @@ impl Path {
 
     /// Returns whether `other` is this file, a version of it, or a descendant of this directory.
     pub fn covers(&self, other: &Self) -> bool {
-        let own = self.key.as_str();
-        let is_directory = own.is_empty() || own.ends_with('/');
-        let rest = other.key.name().strip_prefix(own).filter(|_| self.mount == other.mount);
+        self.mount == other.mount && other.has_key_within(self.key.as_str())
+    }
+
+    /// Returns whether this is at or below the absolute `path`, in whichever mount that is.
+    pub fn is_within(&self, path: &str) -> bool {
+        self.mount.overlap(path).is_some_and(|key| self.has_key_within(key))
+    }
+
+    fn has_key_within(&self, key: &str) -> bool {
+        let is_directory = key.is_empty() || key.ends_with('/');
+        let rest = self.key.name().strip_prefix(key);
         rest.is_some_and(|rest| is_directory || rest.is_empty() || rest.starts_with('/'))
     }
 }
@@ -129,11 +139,17 @@ impl Path {
 impl FromStr for Path {
     type Err = Error;
 
-    /// Parses `/mount/key`. Everything after the second slash is the raw key.
+    /// Splits a path after its first directory, as S3 and policies do. Everything after the second
+    /// slash is the raw key. The result is good for comparing names, but it leads to a file only if
+    /// that directory is the file's mount.
     fn from_str(text: &str) -> Result<Self> {
         let bare = text.strip_prefix('/').unwrap_or(text);
-        let (mount, key) = bare.split_once('/').unwrap_or((bare, ""));
-        Ok(Self { mount: MountName::from_user_input(mount)?, key: Key::new(key)? })
+        let (first, key) = bare.split_once('/').unwrap_or((bare, ""));
+        let mount = match MountName::from_user_input(first) {
+            Err(_) if text == "/" || !first.is_empty() => MountName::new(&format!("/{first}"))?,
+            plain => plain?,
+        };
+        Ok(Self { mount, key: Key::new(key)? })
     }
 }
 
@@ -160,6 +176,17 @@ impl From<Key> for String {
     }
 }
 
+/// Returns the absolute path of `key` in the mount with the name `mount`.
+pub fn join(mount: &str, key: &str) -> String {
+    parts(mount).into_iter().chain([key]).collect()
+}
+
+/// Returns the pieces of a mount's directory.
+pub(crate) fn parts(mount: &str) -> [&str; 3] {
+    let bare = mount.trim_start_matches('/');
+    ["/", bare, if bare.is_empty() { "" } else { "/" }]
+}
+
 /// Returns the directory of the key `name` and the directories above it, each with its slash, the
 /// root last.
 pub fn directories(name: &str) -> impl Iterator<Item = &str> {
@@ -178,7 +205,7 @@ mod tests {
             assert_eq!(path.to_string(), format!("/lake/{key}"));
         }
         assert_eq!("lake".parse::<Path>().expect("legal").key.as_str(), "");
-        assert!("/Lake/x".parse::<Path>().is_err());
+        assert!("//x".parse::<Path>().is_err());
         assert!(Key::new(&"k".repeat(1025)).is_err());
         assert!(Key::new("a\0b").is_err());
     }

@@ -36,6 +36,7 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         Refusal::NameTooLong => (Errno::ENAMETOOLONG, "ENAMETOOLONG"),
         Refusal::InvalidName => (Errno::EILSEQ, "EILSEQ"),
         Refusal::CrossDevice => (Errno::EXDEV, "EXDEV"),
+        Refusal::MountPoint => (Errno::EBUSY, "EBUSY"),
         Refusal::NotPermitted => (Errno::EPERM, "EPERM"),
         Refusal::TooManyLinks => (Errno::EMLINK, "EMLINK"),
         Refusal::Busy => (Errno::ETXTBSY, "ETXTBSY"),

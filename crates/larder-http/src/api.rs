@@ -24,7 +24,7 @@ use larder_control::{
     ExplainResponse,
     job::{JobKind, JobOptions, JobReport},
 };
-use larder_core::{Error, ErrorKind, Path};
+use larder_core::{Error, ErrorKind, Key, Path};
 use larder_jobs::{DatasetRequest, JobSpec, KeyLoad};
 use larder_overview::Viewer;
 use larder_snapshots::{SnapshotEvent, SnapshotInfo, SnapshotRequest};
@@ -126,7 +126,7 @@ fn visible(caller: &Caller, path: Path) -> Result<Path, Error> {
     if viewer.sees(&path.to_string()) {
         return Ok(path);
     } else if viewer.sees(&directory) {
-        return directory.parse();
+        return Ok(Path { key: Key::new(&format!("{}/", path.key))?, ..path });
     }
     Err(Error::denied(format!("this request must be signed with a key that may list {path}")))
 }
@@ -192,7 +192,7 @@ async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<Snap
     let mut all = Vec::new();
     while let Some(event) = lines.next().await {
         match event {
-            SnapshotEvent::Snapshot(about) if viewer.sees(&format!("/{mount}/{}", about.path)) => {
+            SnapshotEvent::Snapshot(about) if viewer.sees(&mount.join(&about.path)) => {
                 all.push(about.without_keys());
             }
             SnapshotEvent::End(Some((kind, why))) => return Err(Error::new(kind, why).into()),
@@ -205,7 +205,7 @@ async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<Snap
 async fn load(call: Call, JsonBody(body): JsonBody<LoadBody>) -> JsonReply<JobReport> {
     let Call { context, audit, caller } = call;
     let LoadBody { path, pin_seconds } = body;
-    let path = path.parse::<Path>()?.to_string();
+    let path = context.filesystem.path_of(&path).await?.to_string();
     let started = match Viewer::of(&caller) {
         Viewer::Named(identity, _) if pin_seconds.is_some() => Err(Error::denied(format!(
             "only an owner may pin; ask for `larder load --pin --as {}`",

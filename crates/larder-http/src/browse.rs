@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `GET /api/v1/browse`: one page of a directory, with what the cluster has cached of its files.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use futures::future::join_all;
 use larder_client::{
+    MountRecord,
     dataset::PinReport,
     message::{ListEntry, ListRequest, ListStart, StatRequest},
 };
@@ -57,8 +60,8 @@ pub(crate) async fn browse(
 ) -> JsonReply<BrowsePage> {
     let text = call.context.jobs.namespace().larder_path(&query.path)?;
     let mut page = match text.as_str() {
-        "/" => mounts(&call),
-        text => file_or_directory(&call, text.parse()?, query.token).await?,
+        "/" if !call.context.filesystem.mount_points().has_root() => mounts(&call),
+        text => file_or_directory(&call, call.path(text).await?, query.token).await?,
     };
     let viewer = Viewer::of(&call.caller);
     let pins = call.context.jobs.pins();
@@ -76,7 +79,9 @@ fn mounts(Call { context, caller, .. }: &Call) -> BrowsePage {
     let mounts = context.filesystem.mounts();
     let visibility = context.filesystem.visibility();
     let visible = mounts.iter().filter(|it| visibility.lists_mount(caller, it.name.as_str()));
-    let entries = visible.map(|it| BrowseEntry::directory(format!("/{}/", it.name))).collect();
+    let first = |it: &MountRecord| it.name.directory().split_inclusive('/').take(2).collect();
+    let paths: BTreeSet<String> = visible.map(first).collect();
+    let entries = paths.into_iter().map(BrowseEntry::directory).collect();
     BrowsePage { path: "/".to_owned(), entries, next: None }
 }
 
@@ -120,7 +125,7 @@ async fn directory(
         current: false,
         now: false,
     };
-    let page = call.context.filesystem.list(&call.caller, request).await?.page;
+    let page = call.context.filesystem.list_across(&call.caller, request).await?.page;
     let is_empty = page.entries.is_empty() && page.prefixes.is_empty() && page.next.is_none();
     if is_empty && is_first_page && !prefix.is_empty() {
         return Err(Error::not_found(format!("{path} does not exist")));
@@ -130,9 +135,9 @@ async fn directory(
         BrowseEntry::file(call, &Path::new(mount.clone(), key.clone()), status).await
     });
     let mut entries = join_all(files).await;
-    entries.extend(page.prefixes.iter().map(|it| BrowseEntry::directory(format!("/{mount}/{it}"))));
+    entries.extend(page.prefixes.iter().map(|it| BrowseEntry::directory(mount.join(it))));
     entries.sort_by(|one, other| one.path.cmp(&other.path));
-    Ok(BrowsePage { path: format!("/{mount}/{prefix}"), entries, next: page.next.clone() })
+    Ok(BrowsePage { path: mount.join(&prefix), entries, next: page.next.clone() })
 }
 
 impl BrowseEntry {

@@ -54,12 +54,19 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for PathParam {
+impl Call {
+    /// Resolves a path of the namespace.
+    pub(crate) async fn path(&self, text: &str) -> Result<Path, Error> {
+        self.context.filesystem.path_of(text).await
+    }
+}
+
+impl FromRequestParts<HttpContext> for PathParam {
     type Rejection = ApiError;
 
-    async fn from_request_parts(head: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let Params(PathBody { path }) = Params::from_request_parts(head, state).await?;
-        Ok(Self(path.parse()?))
+    async fn from_request_parts(head: &mut Parts, context: &HttpContext) -> Result<Self, ApiError> {
+        let Params(PathBody { path }) = Params::from_request_parts(head, context).await?;
+        Ok(Self(context.filesystem.path_of(&path).await?))
     }
 }
 

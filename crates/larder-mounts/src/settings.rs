@@ -15,8 +15,9 @@ pub(crate) const SECTION: Section = Mount::section("mount", Shape::Many);
 settings! {
     /// Makes a location in a store available under a name.
     pub struct Mount {
-        /// Mount name, used as the S3 bucket name and as the top-level FUSE directory. `*` with the
-        /// URI `s3://` mounts every bucket that the credentials can list.
+        /// Mount name, used as the S3 bucket name and as the top-level FUSE directory, or [any
+        /// path](stores.md#mounts-at-any-path), such as `/` or `/data/logs`. `*` with the URI
+        /// `s3://` mounts every bucket that the credentials can list.
         name: MountSelector,
         /// `s3://bucket`, `s3://bucket/prefix`, `file:///directory`, or the URI of [another kind of
         /// store](stores.md), for which the settings below may have different meanings.

@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::write::ByteStream;
-use larder_core::{Attributes, Clock, Error, MountName, Path, Random, Result, unblock};
+use larder_core::{Attributes, Clock, Error, Key, MountName, Path, Random, Result, unblock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -34,6 +34,8 @@ use crate::{
 const EXPIRY: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The file that holds an upload's destination path.
 const PATH_FILE: &str = "path";
+/// The name of the mount, unless that is the first directory of the path.
+const MOUNT_FILE: &str = "mount";
 /// The file that holds the id of the store location that an upload is for. Earlier releases did not
 /// write it.
 const LOCATION: &str = "location";
@@ -139,6 +141,10 @@ impl Uploads {
             fs::write(upload_directory.join(ATTRIBUTES), text).await.map_err(disk_error)?;
         }
         fs::write(upload_directory.join(LOCATION), location).await.map_err(disk_error)?;
+        if !path.mount.is_plain() {
+            let name = path.mount.as_str();
+            fs::write(upload_directory.join(MOUNT_FILE), name).await.map_err(disk_error)?;
+        }
         fs::write(upload_directory.join(PATH_FILE), path.to_string()).await.map_err(disk_error)?;
         Ok(id)
     }
@@ -227,7 +233,15 @@ fn remove_expired(directory: &Directory) {
 impl Upload {
     fn load(directory: PathBuf) -> Option<Self> {
         let about = directory.join(PATH_FILE);
-        let path = std::fs::read_to_string(&about).ok()?.parse().ok()?;
+        let text = std::fs::read_to_string(&about).ok()?;
+        let path = match std::fs::read_to_string(directory.join(MOUNT_FILE)) {
+            Ok(name) => {
+                let mount = MountName::new(&name).ok()?;
+                let key = Key::new(text.strip_prefix(&mount.directory())?).ok()?;
+                Path::new(mount, key)
+            }
+            Err(_) => text.parse().ok()?,
+        };
         let begun = std::fs::metadata(&about).and_then(|about| about.modified()).ok()?;
         let id = directory.file_name()?.to_str()?.to_owned();
         Some(Self { directory, id, path, begun })

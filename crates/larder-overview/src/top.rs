@@ -47,7 +47,7 @@ impl TopTables {
     pub(crate) fn count(&mut self, account: &UsageAccount, counts: UsageCounts) {
         let prefix = match account.mount.as_str() {
             "" => "/".to_owned(),
-            mount => format!("/{mount}/{}", account.prefix),
+            mount => larder_core::path::join(mount, &account.prefix),
         };
         let mut add = |by, name: &str, key: &str, counts| {
             self.0.entry((by, name.to_owned(), key.to_owned())).or_default().add(counts);

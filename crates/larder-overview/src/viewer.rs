@@ -52,6 +52,7 @@ impl Viewer {
         let scope = Scope::Listing(Some(name), Some("/"));
         let request = AccessRequest { action: action::LIST, mount: path.mount.as_str(), scope };
         location.starts_with('/')
+            && !path.mount.is_root()
             && identity.authorize(&request, context, false).allowed
             && !identity.hides_others(&request, context)
     }
@@ -67,7 +68,7 @@ impl Viewer {
     /// Returns whether the viewer may see a mount's name. A snapshot is shown only to viewers who
     /// may list the entire snapshot.
     pub(crate) fn sees_mount(&self, mount: &MountRecord) -> bool {
-        mount.kind != StoreKind::Snapshot || self.sees(&format!("/{}/", mount.name))
+        mount.kind != StoreKind::Snapshot || self.sees(&mount.name.directory())
     }
 
     /// Returns `pin` without the name of its team, unless that is the viewer's to see.

@@ -5,14 +5,15 @@
 use std::time::Duration;
 
 use larder_core::{
-    Error, FileId, Freshness, Key, MountName, Result, SnapshotName, StoreKind, metric::StoreTotals,
+    Error, FileId, Freshness, Key, MountName, MountPoints, Result, SnapshotName, StoreKind,
+    metric::StoreTotals,
 };
 use serde::{Deserialize, Serialize};
 
 /// The description of a mount that all processes share.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MountRecord {
-    /// The mount's name: a bucket over S3, a top-level directory over FUSE.
+    /// The mount's name, which is its place in the namespace.
     pub name: MountName,
     /// `s3://bucket/prefix` or `file:///directory`, in canonical form.
     pub uri: String,
@@ -100,6 +101,25 @@ impl Prices {
 }
 
 impl MountRecord {
+    /// Returns the places of these mounts.
+    pub fn points(mounts: &[Self]) -> MountPoints {
+        MountPoints::new(mounts.iter().map(|it| (it.name.clone(), it.kind == StoreKind::Snapshot)))
+    }
+
+    /// Returns the top-level directories that are these mounts or lead to them, as users write
+    /// them. They are ordered as `mounts` is.
+    pub fn top_names(mounts: &[Self]) -> Vec<String> {
+        let mut names = Vec::new();
+        for mount in mounts {
+            let name = mount.display_name();
+            let first = name.trim_start_matches('/').split('/').next().unwrap_or_default();
+            if !first.is_empty() && !names.iter().any(|it| it == first) {
+                names.push(first.to_owned());
+            }
+        }
+        names
+    }
+
     /// Returns the user-facing name, which is `mount@name` for a snapshot.
     pub fn display_name(&self) -> String {
         self.snapshot_name().map_or_else(|| self.name.to_string(), |name| name.to_string())

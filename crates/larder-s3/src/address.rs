@@ -7,7 +7,6 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use larder_core::MountName;
 use percent_encoding::percent_decode_str;
 use s3s::{
     S3Result,
@@ -132,23 +131,12 @@ impl S3Host for Domains {
     }
 }
 
-/// Accepts any valid mount name as a bucket name.
-#[derive(Debug)]
-pub(crate) struct BucketNameValidator;
+/// Accepts the names for which its function returns `true` as bucket names.
+pub(crate) struct BucketNameValidator<F>(pub(crate) F);
 
-impl NameValidation for BucketNameValidator {
+impl<F: Fn(&str) -> bool + Send + Sync + 'static> NameValidation for BucketNameValidator<F> {
     fn validate_bucket_name(&self, name: &str) -> bool {
-        MountName::new(name).is_ok()
-    }
-}
-
-/// Accepts only the first path segment of the batch API as a bucket name.
-#[derive(Debug)]
-pub(crate) struct BatchNameValidator;
-
-impl NameValidation for BatchNameValidator {
-    fn validate_bucket_name(&self, name: &str) -> bool {
-        name == BATCH_BUCKET
+        self.0(name)
     }
 }
 

@@ -8,15 +8,16 @@ use larder_client::{
     Caller, Grant,
     rights::{AccessRequest, PolicyDecision, Scope, action},
 };
-use larder_core::{Error, Key, MountName, Path, Result};
+use larder_core::{Error, Path, Result};
 use s3s::dto::CopySource;
 
 use crate::{
     error::ErrorReply,
     operation::Operation,
     resource::Resource,
-    source::{COPY_SOURCE, copy_source},
+    source::{COPY_SOURCE, copy_source, source_path},
     state::{S3Call, S3State},
+    target::Target,
 };
 
 pub(crate) const DELETE_VERSION: &str = "s3:DeleteObjectVersion";
@@ -30,15 +31,43 @@ pub(crate) async fn admit(
     headers: &HeaderMap,
 ) -> Result<Grant, ErrorReply> {
     state.filesystem.authorizer().throttle(&caller).await?;
-    state.filesystem.discover(call.address.bucket()).await?;
+    let is_listing = call.operation.is_some_and(is_listing);
+    let prefix = call.query.get("prefix").filter(|_| is_listing);
+    let (bucket, name) = (call.address.bucket(), prefix.unwrap_or(call.address.key()));
+    state.discover(bucket, name).await?;
     if headers.contains_key(COPY_SOURCE)
-        && let Ok(CopySource::Bucket { bucket, .. }) = copy_source(headers)
+        && let Ok(CopySource::Bucket { bucket, key, .. }) = copy_source(headers)
     {
-        state.filesystem.discover(&bucket).await?;
+        state.discover(&bucket, &key).await?;
+    }
+    if let Some(points) = state.filesystem.nested_mount_points().filter(|_| !bucket.is_empty()) {
+        crate::object::key_of(name)?;
+        let mut target = Target::find(&points, bucket, name)?;
+        if call.address.key().is_empty() {
+            target.key.clear();
+        }
+        call.target.get_or_init(|| target);
     }
     match call.operation {
-        Some(Operation::GetObject | Operation::HeadObject) => Ok(Grant::deferred(caller)),
+        Some(Operation::GetObject | Operation::HeadObject) if !call.is_for_mount_point() => {
+            Ok(Grant::deferred(caller))
+        }
         _ => Box::pin(authorize(state, &caller, call, headers)).await,
+    }
+}
+
+fn is_listing(operation: Operation) -> bool {
+    use Operation::*;
+    matches!(operation, ListObjects | ListObjectsV2 | ListObjectVersions | ListMultipartUploads)
+}
+
+/// Returns the mount and the part of it that a request other than a listing is for. A directory
+/// that is a bucket has no settings of its own, so policies judge those by its name.
+fn resource_of(call: &S3Call) -> (&str, Scope<'_>) {
+    match call.address.key().is_empty() {
+        true if call.keys().in_mount.is_empty() => (call.mount(), Scope::Mount),
+        true => (call.address.bucket(), Scope::Mount),
+        false => (call.mount(), Scope::File(call.key())),
     }
 }
 
@@ -53,9 +82,7 @@ pub(crate) async fn authorize(
         return Ok(Grant::deferred(caller.clone()));
     };
     let mut grant = authorize_operation(state, caller, call, operation)?;
-    let mount = call.address.bucket();
-    let key = call.address.key();
-    let scope = if key.is_empty() { Scope::Mount } else { Scope::File(key) };
+    let (mount, scope) = resource_of(call);
     for action in crate::extra_actions::actions(operation, &call.query, headers) {
         let access = AccessRequest { action, mount, scope };
         state.filesystem.authorizer().extend_grant(&mut grant, &access)?;
@@ -75,14 +102,12 @@ fn authorize_operation(
     use Operation::*;
     let filesystem = &state.filesystem;
     let query = &call.query;
-    let mount = call.address.bucket();
-    let key = call.address.key();
-    let scope = match operation {
-        ListObjects | ListObjectsV2 | ListObjectVersions | ListMultipartUploads => {
-            Scope::Listing(query.get("prefix"), query.get("delimiter"))
-        }
-        _ if key.is_empty() => Scope::Mount,
-        _ => Scope::File(key),
+    let keys = call.keys();
+    let prefix = query.get("prefix").or((!keys.in_mount.is_empty()).then_some(""));
+    let prefix = prefix.map(|it| keys.to_mount(it));
+    let (mount, scope) = match is_listing(operation) {
+        true => (call.mount(), Scope::Listing(prefix.as_deref(), query.get("delimiter"))),
+        false => resource_of(call),
     };
     let action = action_of(operation, query.has("versionId"));
     let access = AccessRequest { action, mount, scope };
@@ -107,19 +132,20 @@ fn authorize_operation(
     }
 }
 
-async fn authorize_source(state: &S3State, grant: &mut Grant, source: CopySource) -> Result<()> {
+async fn authorize_source(
+    state: &S3State,
+    grant: &mut Grant,
+    source: CopySource,
+) -> Result<(), ErrorReply> {
     let CopySource::Bucket { bucket, key, version_id } = source else {
-        return Err(Error::unsupported("access points are not supported as a copy source"));
+        return Err(Error::unsupported("access points are not supported as a copy source").into());
     };
     let action = action_of(Operation::GetObject, version_id.is_some());
-    state
-        .filesystem
-        .authorizer()
-        .extend_grant(grant, &AccessRequest { action, mount: &bucket, scope: Scope::File(&key) })?;
-    let key = Key::new(&key)?;
+    let Path { mount, key } = source_path(state, &bucket, &key)?;
+    let access = AccessRequest { action, mount: mount.as_str(), scope: Scope::File(key.as_str()) };
+    state.filesystem.authorizer().extend_grant(grant, &access)?;
     let key = version_id.map_or(Ok(key.clone()), |id| key.with_version(&id))?;
-    let path = Path::new(MountName::new(&bucket)?, key);
-    state.filesystem.delegated().authorize_at_store(grant, &path).await
+    Ok(state.filesystem.delegated().authorize_at_store(grant, &Path::new(mount, key)).await?)
 }
 
 fn action_of(operation: Operation, has_version: bool) -> &'static str {

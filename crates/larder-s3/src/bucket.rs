@@ -3,6 +3,8 @@
 //! from the store once. If the store does not provide them, the reply is built from the mount
 //! record. These requests must not fail, because clients send them before reading cached data.
 
+use std::collections::BTreeSet;
+
 use futures::future::join_all;
 use http::HeaderName;
 use http_body_util::BodyExt;
@@ -46,22 +48,30 @@ pub(crate) async fn list(
     let prefix = query.get("prefix").unwrap_or("");
     let after = query.get("continuation-token").unwrap_or("");
     let mounts = state.filesystem.mounts();
-    let is_wanted = |name: &str| {
+    let first = |it: &MountRecord| Some(it.name.directory().split('/').nth(1)?.to_owned());
+    let mut names =
+        BTreeSet::from_iter(mounts.iter().filter_map(first).filter(|it| !it.is_empty()));
+    if state.filesystem.mount_points().has_root() {
+        names.extend(state.top_directories().await?);
+    }
+    let is_wanted = |name: &String| {
         name.starts_with(prefix)
-            && name > after
+            && name.as_str() > after
+            && !name.starts_with("--")
             && state.filesystem.visibility().lists_mount(&checked.caller, name)
     };
-    let mut page: Vec<&MountRecord> =
-        mounts.iter().filter(|it| is_wanted(it.name.as_str())).collect();
+    let mut page = Vec::from_iter(names.into_iter().filter(is_wanted));
     let has_more = page.len() > max;
     page.truncate(max);
-    let dates = join_all(page.iter().map(|record| creation_date(state, checked, record))).await;
+    let dates = page.iter().map(async |name| {
+        creation_date(state, checked, mounts.iter().find(|it| it.name.as_str() == name)?).await
+    });
+    let dates = join_all(dates).await;
     let mut document = XmlWriter::new("ListAllMyBucketsResult");
     write_owner(&mut document);
     document.open("Buckets");
     let mut last = "";
-    for (record, date) in page.iter().zip(dates) {
-        let name = record.name.as_str();
+    for (name, date) in page.iter().zip(dates) {
         document.open("Bucket");
         document.text("Name", name);
         document.text("CreationDate", date.as_deref().unwrap_or(DEFAULT_CREATED));
@@ -96,10 +106,13 @@ async fn creation_date(
 }
 
 /// Handles HeadBucket.
-pub(crate) fn head(state: &S3State, checked: &CheckedRequest<'_>) -> Result<Reply, ErrorReply> {
-    let record = write::target_mount(state, checked.call, Operation::HeadBucket)?;
+pub(crate) async fn head(
+    state: &S3State,
+    checked: &CheckedRequest<'_>,
+) -> Result<Reply, ErrorReply> {
+    let record = mount_of(state, checked, Operation::HeadBucket).await?;
     let mut reply = Reply::new(s3s::Body::empty());
-    reply.headers_mut().put(REGION_HEADER, region(&record));
+    reply.headers_mut().put(REGION_HEADER, record.as_ref().map_or(DEFAULT_REGION, region));
     Ok(reply)
 }
 
@@ -109,7 +122,9 @@ pub(crate) async fn location(
     checked: &CheckedRequest<'_>,
 ) -> Result<Reply, ErrorReply> {
     let operation = Operation::GetBucketLocation;
-    let record = write::target_mount(state, checked.call, operation)?;
+    let Some(record) = mount_of(state, checked, operation).await? else {
+        return Ok(xml_reply(XmlWriter::new("LocationConstraint").finish("LocationConstraint")));
+    };
     let fetch = async {
         let reply = forward_read(state, operation, checked).await.ok();
         let body = reply.filter(|it| !it.status().is_server_error())?.into_body().collect().await;
@@ -123,6 +138,18 @@ pub(crate) async fn location(
             .content(Some(region(&record)).filter(|it| *it != DEFAULT_REGION).unwrap_or_default());
         document.finish("LocationConstraint")
     })))
+}
+
+/// Returns the mount that the request's bucket is, or `None` if it is another directory.
+async fn mount_of(
+    state: &S3State,
+    CheckedRequest { call, .. }: &CheckedRequest<'_>,
+    operation: Operation,
+) -> Result<Option<MountRecord>, ErrorReply> {
+    if state.is_directory_bucket(call.address.bucket()) {
+        return state.check_directory_bucket(call.address.bucket()).await.map(|()| None);
+    }
+    write::target_mount(state, call, operation).map(Some)
 }
 
 fn region(record: &MountRecord) -> &str {

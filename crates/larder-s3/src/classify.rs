@@ -117,7 +117,8 @@ impl Classifier<'_> {
             _ => return None,
         };
         let address = Address::parse(path, fields.get_unique("host"), self.domains)?;
-        if !matches!(address, Address::Object { .. }) {
+        // A key with a final slash may be a mount point.
+        if !matches!(address, Address::Object { .. }) || address.key().ends_with('/') {
             return None;
         }
         let request = RequestParts { method, path, query, fields, empty: true };

@@ -157,7 +157,10 @@ impl Dispatcher {
             batch::check_head(call, &parts.headers)?;
         }
         // s3s buffers a form before any handler can reject it, so check the mount first.
-        if let Some(form) = call.filter(|call| call.operation == Some(Operation::PostObject)) {
+        // Where mounts are nested, that depends on the form's key.
+        if let Some(form) = call.filter(|call| call.operation == Some(Operation::PostObject))
+            && self.state.filesystem.nested_mount_points().is_none()
+        {
             write::target_mount(&self.state, form, Operation::PostObject)?;
         }
         check_is_utf8(parts.uri.query())

@@ -321,7 +321,7 @@ impl Setup {
         s3s.set_access(Recorder);
         s3s.set_route(Recorder);
         s3s.set_host(domains.clone());
-        s3s.set_validation(BucketNameValidator);
+        s3s.set_validation(BucketNameValidator(|it: &str| larder_core::MountName::new(it).is_ok()));
         let runtime = Builder::new_current_thread().build().expect("failed to build the runtime");
         Self { runtime, verifier: FastVerifier::new(keys, true), domains, s3s: s3s.build() }
     }
@@ -338,7 +338,7 @@ pub fn batch(input: &[u8]) -> bool {
     assert_eq!(listed.len(), entries.len());
     for (entry, json) in entries.iter().zip(listed) {
         let path = json.as_str().or(json["path"].as_str()).expect("an entry has a path");
-        assert_eq!(entry.path().ok(), path.parse().ok().filter(|_| !entry.parts().1.is_empty()));
+        assert_eq!(entry.name(), path.strip_prefix('/').unwrap_or(path));
         assert_eq!(entry.etag.as_deref(), json["etag"].as_str());
         let offset = json["offset"].as_i64().unwrap_or(0);
         let length = json["length"].as_u64();

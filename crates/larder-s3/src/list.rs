@@ -21,7 +21,8 @@ use crate::{
     condition,
     error::ErrorReply,
     query::Query,
-    state::{CheckedRequest, Reply, S3State},
+    state::{CheckedRequest, Reply, S3Call, S3State},
+    target::directory_of,
 };
 
 /// Maximum number of keys per page, as in S3.
@@ -38,6 +39,7 @@ const TIMESTAMP_FORMAT: StaticFormatDescription =
 
 /// The parameters common to ListObjects and ListObjectsV2.
 struct ListParams<'a> {
+    /// The directory that the bucket is.
     mount: MountName,
     prefix: &'a str,
     delimiter: Option<&'a str>,
@@ -69,7 +71,7 @@ pub(crate) async fn list_v1(
     let reply = params.fetch_page(state, checked, params.start_after(marker)).await?;
     let page = &reply.page;
     let mut document = XmlWriter::new("ListBucketResult");
-    document.text("Name", params.mount.as_str());
+    document.text("Name", checked.call.address.bucket());
     document.text("Prefix", &params.encoding.apply(params.prefix));
     document.text("Marker", &params.encoding.apply(marker));
     if let (Some(_), Some(_), Some(last)) = (&page.next, params.delimiter, last_name(page)) {
@@ -96,7 +98,7 @@ pub(crate) async fn list_v2(
     let reply = params.fetch_page(state, checked, start).await?;
     let page = &reply.page;
     let mut document = XmlWriter::new("ListBucketResult");
-    document.text("Name", params.mount.as_str());
+    document.text("Name", checked.call.address.bucket());
     document.text("Prefix", &params.encoding.apply(params.prefix));
     if let Some(after) = after {
         document.text("StartAfter", &params.encoding.apply(after));
@@ -105,7 +107,7 @@ pub(crate) async fn list_v2(
         document.text("ContinuationToken", token);
     }
     if let Some(next) = &page.next {
-        let own_token = params.token_without_prefix(state, page);
+        let own_token = token_without_prefix(state, checked.call, page);
         document.text("NextContinuationToken", &encode_token(own_token.as_deref().unwrap_or(next)));
     }
     document.value("KeyCount", page.entries.len() + page.prefixes.len());
@@ -121,8 +123,12 @@ pub(crate) async fn list_v2(
 impl<'a> ListParams<'a> {
     fn parse(state: &S3State, checked: &'a CheckedRequest<'_>) -> Result<Self, ErrorReply> {
         let query = &checked.call.query;
+        let bucket = checked.call.address.bucket();
         Ok(Self {
-            mount: state.mount_of(checked.call.address.bucket())?,
+            mount: match state.filesystem.nested_mount_points() {
+                Some(points) => directory_of(&points, bucket)?,
+                None => state.mount_of(bucket)?,
+            },
             prefix: query.get("prefix").unwrap_or(""),
             delimiter: query.get_non_empty("delimiter"),
             max: parse_max_keys(query)?,
@@ -143,13 +149,6 @@ impl<'a> ListParams<'a> {
         ListStart::After(if rolled_up { format!("{name}{}", char::MAX) } else { name.to_owned() })
     }
 
-    /// Returns a continuation token built from the last key of `page`, for use when the store's
-    /// token could leak the mount's prefix. Most stores embed the full key in their tokens.
-    fn token_without_prefix(&self, state: &S3State, page: &ListPage) -> Option<String> {
-        let bucket = state.filesystem.mount(&self.mount).ok()?.bucket?;
-        if bucket.prefix.is_empty() { None } else { larder_client::token_after(page) }
-    }
-
     async fn fetch_page(
         &self,
         state: &S3State,
@@ -168,8 +167,13 @@ impl<'a> ListParams<'a> {
             current: true,
             now: false,
         };
-        let reply = state.filesystem.list(&checked.caller, request).await;
-        reply.map_err(|error| state.bucket_error(&self.mount, &error))
+        let is_first = request.start == ListStart::Beginning && self.prefix.is_empty();
+        let reply = state.filesystem.list_across(&checked.caller, request).await;
+        let reply = reply.map_err(|error| state.bucket_error(&self.mount, &error))?;
+        if is_first && reply.page.last().is_none() {
+            state.check_directory_bucket(checked.call.address.bucket()).await?;
+        }
+        Ok(reply)
     }
 
     /// Writes the elements common to ListObjects and ListObjectsV2.
@@ -224,6 +228,13 @@ impl Encoding {
             Self::Url => Cow::from(utf8_percent_encode(name, &URL_ESCAPED)),
         }
     }
+}
+
+/// Returns a continuation token built from the last key of `page`, for use when the store's token
+/// could leak the mount's prefix. Most stores embed the full key in their tokens.
+fn token_without_prefix(state: &S3State, call: &S3Call, page: &ListPage) -> Option<String> {
+    let bucket = state.filesystem.mount(&MountName::new(call.mount()).ok()?).ok()?.bucket?;
+    if bucket.prefix.is_empty() { None } else { larder_client::token_after(page) }
 }
 
 fn parse_max_keys(query: &Query) -> Result<u32, ErrorReply> {

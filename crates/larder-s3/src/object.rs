@@ -25,7 +25,7 @@ use crate::{
     headers::{self, ChecksumMode, HeaderSink},
     query::Query,
     range,
-    state::{CheckedRequest, Reply, S3State},
+    state::{CheckedRequest, Reply, S3Call, S3State},
 };
 
 const PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
@@ -196,7 +196,10 @@ pub(crate) async fn get_fast(
     address: &Address,
     range: Option<&(String, RangeSpec)>,
 ) -> Result<FastReadResult, ErrorReply> {
-    let path = path_of(address)?;
+    if state.filesystem.nested_mount_points().is_some() {
+        Box::pin(state.discover(address.bucket(), address.key())).await?;
+    }
+    let path = state.path_of(address.bucket(), address.key())?;
     state.filesystem.authorizer().throttle(caller).await?;
     let span = range.map(|(_, span)| *span).unwrap_or_default();
     let to_socket = !state.is_encrypted;
@@ -314,7 +317,7 @@ fn add_parts_count(headers: &mut HeaderMap, part: Option<&PartReply>) {
 
 impl ObjectParams {
     fn parse(state: &S3State, checked: &CheckedRequest<'_>) -> Result<Self, ErrorReply> {
-        let path = path_of(&checked.call.address)?;
+        let path = path_of(checked.call)?;
         let path = versioned_path(state, path, checked.call.query.get("versionId"))?;
         let span = range::requested(checked.headers);
         let part = parse_part_number(&checked.call.query)?;
@@ -333,10 +336,10 @@ fn checksum_mode(headers: &HeaderMap) -> ChecksumMode {
     ChecksumMode::from_header(mode.and_then(|mode| mode.to_str().ok()))
 }
 
-fn path_of(address: &Address) -> Result<Path, ErrorReply> {
-    let mount = MountName::new(address.bucket());
-    let mount = mount.map_err(|_| ErrorReply::invalid_bucket_name(address.bucket()))?;
-    Ok(Path::new(mount, key_of(address.key())?))
+fn path_of(call: &S3Call) -> Result<Path, ErrorReply> {
+    let mount = MountName::new(call.mount());
+    let mount = mount.map_err(|_| ErrorReply::invalid_bucket_name(call.address.bucket()))?;
+    Ok(Path::new(mount, key_of(call.key())?))
 }
 
 /// Validates the key of an object.

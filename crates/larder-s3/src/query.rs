@@ -4,7 +4,7 @@
 use percent_encoding::percent_decode_str;
 
 /// Decoded query parameters. A plus sign decodes to a space, as in HTML forms.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {

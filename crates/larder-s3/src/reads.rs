@@ -35,10 +35,13 @@ impl S3State {
         let checked = &CheckedRequest { call, headers, signed, caller };
         match operation {
             Operation::ListBuckets => Box::pin(bucket::list(self, checked)).await,
-            Operation::HeadBucket => bucket::head(self, checked),
+            Operation::HeadBucket => Box::pin(bucket::head(self, checked)).await,
             Operation::GetBucketLocation => Box::pin(bucket::location(self, checked)).await,
             Operation::ListObjects => list::list_v1(self, checked).await,
             Operation::ListObjectsV2 => list::list_v2(self, checked).await,
+            Operation::HeadObject | Operation::GetObject if call.is_for_mount_point() => {
+                crate::directories::mount_point(operation, false)
+            }
             Operation::HeadObject | Operation::GetObject => {
                 handle_object(self, operation, checked).await
             }

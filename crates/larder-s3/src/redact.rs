@@ -4,7 +4,7 @@
 
 use larder_client::MountRecord;
 
-use crate::{error::ErrorReply, state::S3State};
+use crate::{error::ErrorReply, state::S3State, target::ROOT_BUCKET};
 
 /// Substrings that identify an AWS account, role or host.
 const AMAZON: [&str; 4] = [":iam::", ":sts::", ":kms:", ".amazonaws."];
@@ -13,7 +13,12 @@ impl S3State {
     /// Returns `error` with the locations of these buckets removed from its message.
     pub(crate) fn redacted(&self, error: &ErrorReply, buckets: &[&str]) -> ErrorReply {
         let mounts = self.filesystem.mounts();
-        let records = mounts.iter().filter(|it| buckets.contains(&it.name.as_str()));
+        let may_be_named = |it: &&MountRecord| {
+            let has_part_of =
+                |bucket: &&str| !bucket.is_empty() && it.name.overlap(bucket).is_some();
+            buckets.contains(&ROOT_BUCKET) || buckets.iter().any(has_part_of)
+        };
+        let records = mounts.iter().filter(may_be_named);
         let message = records.fold(error.message.clone(), |text, it| redact(it, &text));
         ErrorReply { message, ..error.clone() }
     }
@@ -21,7 +26,7 @@ impl S3State {
 
 /// Returns `text` with the mount's location replaced by its name.
 pub(crate) fn redact(record: &MountRecord, text: &str) -> String {
-    let mount = record.name.as_str();
+    let mount = record.name.as_str().trim_start_matches('/');
     let (scheme, location) = record.uri.split_once("://").unwrap_or_default();
     let location = location.trim_matches('/');
     if location.is_empty() {
@@ -30,7 +35,8 @@ pub(crate) fn redact(record: &MountRecord, text: &str) -> String {
     // Replace a URI (with or without the endpoint) or a directory path.
     let mut text = replace(text, &format!("/{location}"), |leading| {
         let is_uri = leading.ends_with(":/") || leading.contains("://");
-        (is_uri || (leading.is_empty() && scheme == "file")).then(|| format!("/{mount}"))
+        (is_uri || (leading.is_empty() && scheme == "file"))
+            .then(|| record.name.directory().trim_end_matches('/').to_owned())
     });
     let host = record.endpoint.as_deref().and_then(|it| it.split('/').nth(2));
     let host = host.filter(|it| it.contains(['.', ':']));

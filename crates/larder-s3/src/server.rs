@@ -19,7 +19,7 @@ use tokio_util::either::Either;
 
 use crate::{
     AccessKeys, Settings,
-    address::{BatchNameValidator, BucketNameValidator, Domains},
+    address::{BATCH_BUCKET, BucketNameValidator, Domains},
     connection::{ConnectionContext, S3Connection},
     connection_table::{ConnectionTable, IdleSince},
     dispatch::Dispatcher,
@@ -89,14 +89,15 @@ impl S3FrontEnd {
         let anonymous = if settings.anonymous { Anonymous::Allowed } else { Anonymous::Denied };
         let verifier = Arc::new(FastVerifier::new(keys.clone(), settings.anonymous));
         let service = |skew_max| {
-            let state = Arc::clone(&state);
-            s3s_service::build(state, keys.clone(), anonymous, skew_max, BucketNameValidator)
+            let own = Arc::clone(&state);
+            let names = BucketNameValidator(move |name: &str| own.is_bucket_name(name));
+            s3s_service::build(Arc::clone(&state), keys.clone(), anonymous, skew_max, names)
         };
         let forms = service(s3s_service::FORM_AGE_MAX);
         let service = service(s3s_service::SKEW_MAX);
         let skew_max = s3s_service::SKEW_MAX;
-        let batches =
-            s3s_service::build(Arc::clone(&state), keys, anonymous, skew_max, BatchNameValidator);
+        let names = BucketNameValidator(|name: &str| name == BATCH_BUCKET);
+        let batches = s3s_service::build(Arc::clone(&state), keys, anonymous, skew_max, names);
         let dispatcher = Dispatcher { state, verifier, service, forms, batches, address: None };
         Ok(Self { listener, address, settings, dispatcher, clock, handover: Handover::default() })
     }

@@ -2,16 +2,16 @@
 //! Parses the `x-amz-copy-source` header.
 
 use http::{HeaderMap, HeaderName};
-use larder_core::{MountName, path::KEY_LENGTH_MAX};
+use larder_core::{Path, path::KEY_LENGTH_MAX};
 use percent_encoding::percent_decode_str;
 use s3s::dto::CopySource;
 
-use crate::error::ErrorReply;
+use crate::{error::ErrorReply, state::S3State};
 
 pub(crate) const COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
 
-/// Parses the source of a copy, as named by the client. Its bucket is a mount, whose name need not
-/// follow the rules for buckets.
+/// Parses the source of a copy, as named by the client. Its bucket is a directory, whose name need
+/// not follow the rules for buckets.
 pub(crate) fn copy_source(headers: &HeaderMap) -> Result<CopySource, ErrorReply> {
     headers.get(&COPY_SOURCE).and_then(|it| parse(it.to_str().ok()?)).ok_or_else(invalid_source)
 }
@@ -27,7 +27,7 @@ fn parse(header: &str) -> Option<CopySource> {
         return CopySource::parse(header).ok();
     }
     let (bucket, key) = path.split_once('/')?;
-    (MountName::new(bucket).is_ok() && key.len() <= KEY_LENGTH_MAX).then(|| CopySource::Bucket {
+    (!bucket.is_empty() && key.len() <= KEY_LENGTH_MAX).then(|| CopySource::Bucket {
         bucket: bucket.into(),
         key: key.into(),
         version_id,
@@ -40,6 +40,13 @@ pub(crate) fn source_bucket(headers: &HeaderMap) -> Option<Box<str>> {
         CopySource::Bucket { bucket, .. } => Some(bucket),
         _ => None,
     }
+}
+
+/// Returns the mount and the key of a copy's source.
+pub(crate) fn source_path(state: &S3State, bucket: &str, key: &str) -> Result<Path, ErrorReply> {
+    let path = state.path_of(bucket, key).map_err(|_| invalid_source())?;
+    // To the store, the empty key would be its bucket.
+    if path.key.is_root() && !key.is_empty() { Err(invalid_source()) } else { Ok(path) }
 }
 
 pub(crate) fn invalid_source() -> ErrorReply {

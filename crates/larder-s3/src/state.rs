@@ -24,6 +24,7 @@ use crate::{
     operation::{self, Operation},
     query::Query,
     settings::Settings,
+    target::{KeyMapping, Target},
 };
 
 /// An HTTP response, ready for hyper.
@@ -66,6 +67,8 @@ pub(crate) struct S3Call {
     pub(crate) client: ClientInfo,
     /// The session token of a form upload, set once the form has been read.
     pub(crate) form_token: OnceLock<String>,
+    /// Set on admission if mounts are nested, so that all steps of a request use the same mount.
+    pub(crate) target: OnceLock<Target>,
 }
 
 /// A request that is authenticated and authorized.
@@ -98,7 +101,27 @@ impl S3Call {
             operation,
             client: ClientInfo::default(),
             form_token: OnceLock::new(),
+            target: OnceLock::new(),
         })
+    }
+
+    /// Returns the name of the request's mount, which is not validated.
+    pub(crate) fn mount(&self) -> &str {
+        self.target.get().map_or(self.address.bucket(), |it| it.mount.as_str())
+    }
+
+    /// Returns the request's key in its mount.
+    pub(crate) fn key(&self) -> &str {
+        self.target.get().map_or(self.address.key(), |it| &it.key)
+    }
+
+    pub(crate) fn keys(&self) -> KeyMapping {
+        self.target.get().map(|it| it.keys.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether the request's object is the marker of a mount point.
+    pub(crate) fn is_for_mount_point(&self) -> bool {
+        self.key().is_empty() && !self.address.key().is_empty()
     }
 }
 
@@ -136,7 +159,7 @@ impl S3State {
         }
     }
 
-    /// Returns the mount that a bucket name refers to.
+    /// Returns the mount of this name, which a request has given as its bucket or leads to.
     ///
     /// Fails with `InvalidBucketName`, `NoSuchBucket`.
     pub(crate) fn mount_of(&self, bucket: &str) -> Result<MountName, ErrorReply> {

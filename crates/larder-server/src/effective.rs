@@ -290,7 +290,8 @@ fn apply_mounts_and_caches(
                 "--mount {shown}: expected NAME=URI, such as lake=s3://bucket or data=file:///srv"
             ))
         })?;
-        if !mounts.insert(name) {
+        let name = &*canonical_name(name);
+        if !mounts.insert(name.to_owned()) {
             return Err(Error::invalid(format!(
                 "--mount {shown}: {name} is given twice; each mount needs a unique name"
             )));
@@ -305,6 +306,7 @@ fn apply_mounts_and_caches(
     }
     for (setting, names) in [("shared", &overrides.shared), ("writable", &overrides.writable)] {
         for name in names {
+            let name = &canonical_name(name);
             if !layers.has_mount(name) {
                 return Err(Error::invalid(format!(
                     "--{setting} {name}: no mount has this name in --mount or the configuration \
@@ -333,6 +335,11 @@ fn apply_mounts_and_caches(
         layers.add("cache", values, sources.source_of("cache"))?;
     }
     Ok(())
+}
+
+/// Returns the one spelling of a mount's name, such as `lake` for `/lake/`, if it is valid.
+pub(crate) fn canonical_name(name: &str) -> String {
+    MountName::new(name).map_or_else(|_| name.to_owned(), String::from)
 }
 
 /// Returns the directory of a cache that is given only by its size.

@@ -85,7 +85,7 @@ impl StagingBacklog {
                 }
                 None => records_in(&area.directory).filter_map(|file| file.path).collect(),
             };
-            paths.into_iter().find(|path| path.starts_with(&format!("/{mount}/")))
+            paths.into_iter().find(|path| path.starts_with(&mount.directory()))
         });
         written.or_else(|| {
             let mut uploads = uploads_in(&self.uploads).into_iter();

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use larder_client::MountRecord;
-use larder_core::{Error, Key, Path, Result, StoreKind};
+use larder_core::{Error, Key, MountPoints, Path, Result, StoreKind};
 
 use crate::reader::child;
 
@@ -17,6 +17,7 @@ const ALLUXIO: &str = "alluxio:";
 #[derive(Debug, Clone)]
 pub(crate) struct Locations {
     mounts: Arc<[MountRecord]>,
+    points: Arc<MountPoints>,
     directory: Path,
     /// The URI of the table's directory, with a trailing slash, if its metadata states one.
     own_uri: Option<String>,
@@ -28,7 +29,9 @@ pub(crate) struct Locations {
 impl Locations {
     pub(crate) fn new(mounts: Arc<[MountRecord]>, directory: &Path, own_uri: Option<&str>) -> Self {
         let is_relative = own_uri.is_some_and(|uri| !is_absolute(uri));
-        let mut this = Self { mounts, directory: directory.clone(), own_uri: None, is_relative };
+        let points = Arc::new(MountRecord::points(&mounts));
+        let mut this =
+            Self { mounts, points, directory: directory.clone(), own_uri: None, is_relative };
         let is_snapshot =
             |it: &MountRecord| it.name == directory.mount && it.kind == StoreKind::Snapshot;
         // Engines read the files where the metadata says, even if the metadata is a copy.
@@ -63,11 +66,15 @@ impl Locations {
         })
     }
 
-    /// Returns the path of a normalized Alluxio URI. Only the Hadoop jar knows the mapping, so this
-    /// assumes that the table's mount is Alluxio's root, or a directory of its name there.
+    /// Returns the path of a normalized Alluxio URI. Unless mounts are nested as in Alluxio, only
+    /// the Hadoop jar knows the mapping. Then this assumes that the table's mount is Alluxio's
+    /// root, or a directory of its name there.
     fn alluxio_path(&self, uri: &str) -> Option<Path> {
         let mount = &self.directory.mount;
         let path = uri.strip_prefix(ALLUXIO)?.strip_prefix('/')?;
+        if self.points.is_nested() {
+            return self.points.resolve_key(path).ok();
+        }
         let key = path.strip_prefix(&format!("{mount}/")).unwrap_or(path);
         Some(Path::new(mount.clone(), Key::new(key).ok()?))
     }
@@ -76,12 +83,15 @@ impl Locations {
     fn candidates(&self, uri: &str) -> Vec<Path> {
         let live = || self.mounts.iter().filter(|mount| mount.kind != StoreKind::Snapshot);
         let by_store = live().map(|it| (it, normalize(it.uri.trim_end_matches('/'))));
-        let by_name = live().map(|it| (it, format!("s3://{}", it.name)));
-        let paths = by_store.chain(by_name).filter_map(|(mount, root)| {
+        let by_name = uri.strip_prefix("s3://").and_then(|it| self.points.resolve_key(it).ok());
+        let by_name = by_name.filter(|path| live().any(|it| it.name == path.mount));
+        let paths = by_store.filter_map(|(mount, root)| {
             let key = uri.strip_prefix(&root)?.strip_prefix('/')?;
             Some(Path::new(mount.name.clone(), Key::new(key).ok()?))
         });
         let mut paths: Vec<Path> = paths.collect();
+        // With a mount at `/`, any bucket could be a directory of it.
+        paths.extend(by_name.filter(|it| !it.mount.is_root() || it.mount == self.directory.mount));
         paths.sort_by_key(|path| path.mount != self.directory.mount);
         paths
     }

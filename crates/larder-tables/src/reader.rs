@@ -20,7 +20,8 @@ pub(crate) const CONCURRENT_FILES: usize = 16;
 /// Reads tables with the rights of one caller. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct TableReader {
-    pub(crate) filesystem: Arc<Filesystem>,
+    /// The namespace in which tables are read.
+    pub filesystem: Arc<Filesystem>,
     pub(crate) caller: Grant,
 }
 

@@ -15,7 +15,7 @@
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 
-use larder_client::{DirectoryEntry, DirectoryPage, Filesystem, Node, UploadScope};
+use larder_client::{DirectoryEntry, DirectoryPage, Filesystem, MountRecord, Node, UploadScope};
 use larder_core::{Clock, Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 use parking_lot::Mutex;
@@ -217,6 +217,9 @@ impl OpenDirectory {
                     vfs.versions.displace_replaced_in(directory).await;
                     extra.extend(vfs.versions.peer_entries_in(directory).await);
                     extra.extend(vfs.names.extra_entries(directory));
+                    extra.retain(|name, _| {
+                        vfs.namespace.resolve_mount_entry(Some(directory), name).is_none()
+                    });
                     extra.retain(|name, it| {
                         vfs.names.is_name_visible(
                             Some(directory),
@@ -278,10 +281,9 @@ impl OpenDirectory {
     }
 }
 
-/// Returns the entries of the root directory, one per mount.
+/// Returns the entries of the root directory while no mount is at `/`.
 fn mounts(filesystem: &Filesystem) -> DirectoryPage {
-    let mounts = filesystem.mounts();
-    let entry = |name: &str| DirectoryEntry { name: name.to_owned(), node: Node::Directory };
-    let entries = mounts.iter().map(|record| entry(&record.display_name())).collect();
+    let entry = |name| DirectoryEntry { name, node: Node::Directory };
+    let entries = MountRecord::top_names(&filesystem.mounts()).into_iter().map(entry).collect();
     DirectoryPage { entries, ..DirectoryPage::default() }
 }

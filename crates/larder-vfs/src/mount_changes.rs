@@ -51,6 +51,9 @@ impl Vfs {
     /// Call this after each change of the mount table.
     pub fn refresh_mounts(&self) {
         let mut cached = self.cached_mounts.0.lock();
+        if self.names.inodes.root().follow(&self.namespace.filesystem.mount_points()) {
+            self.caches.kernel.expire_attributes(ROOT);
+        }
         for current in self.namespace.filesystem.mounts().iter().map(CachedMount::of) {
             match cached.get(&current.name) {
                 Some((known, _)) if *known == current => continue,

@@ -4,7 +4,7 @@
 use std::{fmt::Debug, pin::pin, sync::Arc, time::Duration};
 
 use larder_client::{DirectoryEntry, Node, directory};
-use larder_core::{Error, ErrorKind, Path, Result};
+use larder_core::{Error, ErrorKind, MountName, Path, Result};
 
 use crate::{
     directories::{SUBDIRECTORIES_MAX, TimeSource},
@@ -13,7 +13,7 @@ use crate::{
     refusal::outdated_name,
     rename_locks::{Intent, LockGuard},
     request::Request,
-    store::may_hide_type,
+    store::{ResolvedEntry, may_hide_type},
     vfs::Vfs,
 };
 
@@ -180,9 +180,14 @@ impl ReaddirPage {
     /// Builds an entry from the store's listing. Returns `None` if its key would exceed the length
     /// limit.
     fn entry(&self, next_position: u64, listed: &DirectoryEntry) -> Option<ReaddirEntry> {
+        let mount = self.vfs.namespace.resolve_mount_entry(self.directory.as_ref(), &listed.name);
+        if let Some(ResolvedEntry { inode, .. }) = mount {
+            let name = listed.name.clone();
+            return Some(ReaddirEntry { name, next_position, inode, ttl: Duration::ZERO });
+        }
         let path = match &self.directory {
             Some(directory) => directory::child(directory, &listed.name, &listed.node).ok()?,
-            None => directory::root(larder_core::MountName::from_user_input(&listed.name).ok()?),
+            None => directory::root(MountName::from_user_input(&listed.name).ok()?),
         };
         let inode = match &listed.node {
             Node::Directory => Inode::Directory(path),

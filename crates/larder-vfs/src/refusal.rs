@@ -18,6 +18,8 @@ pub enum Refusal {
     InvalidName,
     /// Source and destination are on different mounts.
     CrossDevice,
+    /// A directory is a mount point, or leads to one.
+    MountPoint,
     /// The store can't hold such a file or link.
     NotPermitted,
     /// An open file has reached its limit of links.

@@ -70,6 +70,9 @@ pub(crate) struct JobArgs {
     pub(crate) zones: Vec<String>,
     #[arg(skip)]
     pub(crate) is_everywhere: bool,
+    /// Leave out the mounts inside the directory. Without this, a job that has one is refused.
+    #[arg(long, short = 'x', help_heading = FILTERS)]
+    one_file_system: bool,
     /// Process only this percentage of the files, with a different sample on each run.
     #[arg(long, value_name = "PERCENT%", value_parser = parse_percentage, help_heading = FILTERS)]
     sample: Option<u32>,
@@ -188,6 +191,7 @@ impl JobArgs {
             max_age_seconds: seconds(self.max_age),
             bytes_per_second: bytes(self.bwlimit),
             is_dry_run: self.dry_run,
+            skips_inner_mounts: self.one_file_system,
             window: self.window.clone(),
             named_files: None,
             named_files_digest: None,
@@ -281,6 +285,7 @@ pub(crate) fn format_flags(choice: &JobOptions) -> String {
     flags += if choice.drops_protection { " --drop-protection" } else { "" };
     flags += if choice.is_metadata_only { " --metadata" } else { "" };
     flags += if choice.allows_unchecked { " --allow-unchecked" } else { "" };
+    flags += if choice.skips_inner_mounts { " --one-file-system" } else { "" };
     flags += if choice.links { " --links" } else { "" };
     flags + if *is_dry_run { " --dry-run" } else { "" }
 }

@@ -11,6 +11,7 @@ from support.harness import ROOT, Larder, contents, until
 from support.named_keys import allow, client, deny, get, give
 from support.overviews import api
 from support.pins import pinned
+from support.stores import mount
 
 
 def test_keys_jobs_uploads_attributes_snapshots_and_history_open(make_larder, origin, bucket, stored, tmp_path):
@@ -225,3 +226,21 @@ def test_a_stored_deny_that_matches_nothing_fails_a_health_check(make_larder, tm
     assert "s3:DeleteObjects" in problem["detail"] and "ana" not in problem["summary"]
     give(larder, "ana", statements, verb="set")
     until(lambda: not problems())
+
+
+def test_an_upload_and_a_rule_in_a_nested_mount_open(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/nested-1.tar.gz", "-C", tmp_path], check=True)
+    [upload] = tmp_path.glob("state/uploads/*")
+    upload.touch()  # It expires after a week.
+    (tmp_path / "top").mkdir(), (tmp_path / "logs").mkdir()
+    config = mount(f"file://{tmp_path}/top", "/") + mount(f"file://{tmp_path}/logs", "/Data/logs", writable=True)
+    larder = Larder(tmp_path, {}, {"AWS_EC2_METADATA_DISABLED": "true"}, config=config)
+    try:
+        larder.start()
+        place = {"Bucket": "Data", "Key": "logs/d/parted", "UploadId": upload.name}
+        parts = [{"PartNumber": 1, "ETag": it["ETag"]} for it in larder.s3.list_parts(**place)["Parts"]]
+        larder.s3.complete_multipart_upload(**place, MultipartUpload={"Parts": parts})
+        assert (tmp_path / "logs/d/parted").read_text() == "part"
+        assert "/Data: freshness 7s" in larder.cli("explain", "/Data/logs/d/parted").stdout
+    finally:
+        larder.stop()

@@ -44,6 +44,7 @@ impl Authorizer {
             }
             AuthBasis::Policy(_) | AuthBasis::Incidental => {}
         }
+        self.check_not_hidden(Action::Read, &from.mount, from.key.name())?;
         self.mounts.with_mount(&from.mount, |_| ())
     }
 
@@ -140,7 +141,22 @@ impl Authorizer {
             false => Ok(()),
         });
         access.record_result(allowed.and_then(|it| it.inspect_err(count)))?;
+        if action != Action::List {
+            access.record_result(self.check_not_hidden(action, mount, name))?;
+        }
         Ok(access)
+    }
+
+    /// Keeps every call from what a store has at the path of an inner mount.
+    fn check_not_hidden(&self, action: Action, mount: &MountName, key: &str) -> Result<()> {
+        let Some(point) = self.mounts.nested_points().and_then(|it| it.hiding(mount, key)) else {
+            return Ok(());
+        };
+        let message = format!("{} is in the mount {}", mount.join(key), mount.join(point));
+        Err(match action.is_mutation() {
+            true => Error::invalid(message + "; write to that mount by a command of its own"),
+            false => Error::not_found(message),
+        })
     }
 }
 
@@ -153,5 +169,6 @@ impl Caller {
 }
 
 pub(crate) fn unauthorized(mount: &MountName) -> Error {
+    let mount = mount.as_str().trim_start_matches('/');
     Error::denied(format!("this key was not authorized for this request to /{mount}"))
 }

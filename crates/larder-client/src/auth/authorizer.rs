@@ -10,7 +10,7 @@ use std::{
 };
 
 use larder_core::{
-    Clock, Credentials, Error, MountName, Result,
+    Clock, Credentials, Error, MountName, Result, path,
     request::{self, Wait},
 };
 use larder_rights::{AccessControl, AccessRequest, Identity, PolicyDecision, action};
@@ -208,5 +208,6 @@ impl AccessRecord {
 pub(crate) fn permission_denied(
     AccessRequest { action, mount, scope }: &AccessRequest<'_>,
 ) -> Error {
-    Error::denied(format!("this key lacks permission {action} for /{mount}/{}", scope.key()))
+    let path = path::join(mount, scope.key());
+    Error::denied(format!("this key lacks permission {action} for {path}"))
 }

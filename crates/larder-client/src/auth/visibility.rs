@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{Key, Path, Result};
+use larder_core::{Key, Path, Result, path};
 use larder_rights::{
     AccessRequest, PolicyDecision, Scope,
     action::{self, DELETE, GET, LIST, PUT},
@@ -47,7 +47,11 @@ impl Visibility {
     /// Authorizes a request that targets a mount rather than a file in it. If no policy statement
     /// matches, a caller with any permission inside the mount still gets a lookup-only grant.
     pub fn authorize_mount(&self, caller: &Caller, request: &AccessRequest<'_>) -> Result<Grant> {
-        let exists = || self.mounts.mounts().iter().any(|it| it.name.as_str() == request.mount);
+        let exists = || {
+            let points = self.mounts.points();
+            let directory = points.resolve(&path::join(request.mount, ""));
+            directory.is_ok_and(|it| points.contains(&it.mount) || !points.inside(&it).is_empty())
+        };
         if self.authorizer.evaluate(caller, request) != PolicyDecision::default()
             || !(exists() && self.has_any_permission(caller, request.mount))
         {

@@ -7,6 +7,7 @@
 //! containing NUL) are omitted. `docs/mount.md` specifies this behaviour.
 
 mod lookup;
+mod mount_entries;
 mod node;
 mod slow_listings;
 mod strategy;

@@ -18,6 +18,7 @@ use larder_protocol::wire::{
 
 use super::{
     lookup::OnOpaque,
+    mount_entries::Position,
     node::{DirectoryEntry, DirectoryPage, LookupResult, Node, child},
     slow_listings::SlowListings,
     strategy::{LookupHistory, LookupStrategy},
@@ -235,9 +236,21 @@ impl DirectoryTree {
         directory: &Path,
         token: Option<String>,
     ) -> Result<DirectoryPage> {
+        let (position, token) = Position::split(token);
+        let points = self.mounts.nested_points();
+        if let Some(points) = &points
+            && !points.contains(&directory.mount)
+            && !points.inside(directory).is_empty()
+        {
+            return Ok(position.merge(points, directory, DirectoryPage::default()));
+        }
         let mut access = self.authorizer.admit(caller, Action::List, directory)?;
         self.mounts.recall(caller, level_of(directory)).await?;
-        access.record_result(self.fetch_entries(directory, token).await)
+        let page = access.record_result(self.fetch_entries(directory, token).await)?;
+        Ok(match points.filter(|it| it.hides_some(&directory.mount)) {
+            Some(points) => position.merge(&points, directory, page),
+            None => page,
+        })
     }
 
     async fn fetch_entries(

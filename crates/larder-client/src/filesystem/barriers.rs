@@ -34,7 +34,10 @@ impl Filesystem {
     ///
     /// Fails with `Unavailable` if one can't be sent, was lost, or is queued on a silent node.
     pub async fn flush(&self, top: &Path) -> Result<()> {
-        self.pass(&self.barrier_at(top)?, std::slice::from_ref(top)).await
+        for top in self.with_inner_mounts(top) {
+            self.pass(&self.barrier_at(&top)?, std::slice::from_ref(&top)).await?;
+        }
+        Ok(())
     }
 
     /// Like [`Self::flush`], for all mounts.
@@ -45,7 +48,10 @@ impl Filesystem {
 
     /// Like [`Self::flush`], for the changes of this node.
     pub async fn flush_on_node(&self, top: &Path) -> Result<()> {
-        self.pass(&self.barrier_at(top)?, &[]).await
+        for top in self.with_inner_mounts(top) {
+            self.pass(&self.barrier_at(&top)?, &[]).await?;
+        }
+        Ok(())
     }
 
     /// Passes a barrier that covers all changes of this node.
@@ -79,6 +85,14 @@ impl Filesystem {
     /// Returns the barrier of a flush at and below `top`.
     pub fn barrier_at(&self, top: &Path) -> Result<Barrier> {
         Ok(Barrier::at(BarrierKind::Flush, &self.mount(&top.mount)?, &top.key, &self.mounts()))
+    }
+
+    /// Returns `top`, unless it only leads to mounts, and the roots of the mounts inside it.
+    fn with_inner_mounts(&self, top: &Path) -> Vec<Path> {
+        let Some(points) = self.mounts.nested_points() else { return vec![top.clone()] };
+        let inner = points.inside(top);
+        let own = (inner.is_empty() || points.contains(&top.mount)).then(|| top.clone());
+        own.into_iter().chain(inner.into_iter().map(root)).collect()
     }
 
     /// Passes `barrier` on this node, and a flush of each of `shared_tops` on the others.

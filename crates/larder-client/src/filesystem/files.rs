@@ -91,7 +91,17 @@ impl Filesystem {
         self.tree.opens.expects_open(path)
     }
 
-    /// Returns one page of a listing.
+    /// Like [`Self::list`], but goes on into inner mounts, and shows their mount points. The
+    /// request's `mount` is any directory, to which the prefix and the results are relative.
+    pub fn list_across(
+        &self,
+        caller: &Caller,
+        request: ListRequest,
+    ) -> impl Future<Output = Result<ListReply>> {
+        self.namespace.list_across(caller, request)
+    }
+
+    /// Returns one page of a listing of one mount, without what its inner mounts hide.
     ///
     /// Fails with `NotFound` for an unknown mount; otherwise any error from the store.
     pub fn list(

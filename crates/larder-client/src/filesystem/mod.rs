@@ -19,7 +19,7 @@ mod queues;
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use larder_core::{Clock, MemoryBudget, Metrics, MountName, Result};
+use larder_core::{Clock, MemoryBudget, Metrics, MountName, MountPoints, Path, Result};
 use larder_protocol::{
     mounts::MountRecord,
     wire::service::{MetadataService, Services},
@@ -178,6 +178,28 @@ impl Filesystem {
     /// Every mount, ordered by name.
     pub fn mounts(&self) -> Arc<[MountRecord]> {
         self.mounts.mounts()
+    }
+
+    /// Returns the places of the mounts.
+    pub fn mount_points(&self) -> Arc<MountPoints> {
+        self.mounts.points()
+    }
+
+    /// Like [`Self::mount_points`], but returns `None`, at no cost, if the first directory of
+    /// every path is its mount.
+    pub fn nested_mount_points(&self) -> Option<Arc<MountPoints>> {
+        self.mounts.nested_points()
+    }
+
+    /// Returns the mount and the key of a path that leads into no snapshot, or into a mounted one.
+    pub fn resolve(&self, text: &str) -> Result<Path> {
+        self.mounts.points().resolve(text)
+    }
+
+    /// Like [`Self::resolve`], but first mounts the snapshot that the path leads into.
+    pub async fn path_of(&self, text: &str) -> Result<Path> {
+        self.mounts.discover_path(text).await?;
+        self.resolve(text)
     }
 
     /// Replaces the set of mounts. Only the owner of the process's mount table calls this, after

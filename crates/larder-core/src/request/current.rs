@@ -156,7 +156,7 @@ pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
 pub fn note_path(mount: &str, key: &[&str]) {
     let write = |path: &mut String| {
         path.clear();
-        path.extend(["/", mount, "/"]);
+        path.extend(crate::path::parts(mount));
         path.extend(key.iter().copied());
     };
     with_scope(|scope| match scope {

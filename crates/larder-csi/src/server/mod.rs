@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::BoxFuture;
 use larder_client::{Filesystem, rights::Issuer};
 use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
-use larder_core::{Error, ErrorKind, Path, Result, unblock};
+use larder_core::{Error, ErrorKind, Result, unblock};
 use larder_jobs::Jobs;
 
 use key_mounts::mount_name;
@@ -58,8 +58,8 @@ impl Volumes {
 
     /// Checks that the key has any right in the directory. Whether it exists is left to the plugin.
     async fn check_rights(&self, key: &Arc<str>, path: &str) -> Result<()> {
-        let directory: &Path = &path.trim_end_matches('/').parse()?;
         let filesystem = &self.filesystem;
+        let directory = &filesystem.path_of(&format!("/{}", path.trim_matches('/'))).await?;
         let caller = self.filesystem.key_caller(key);
         let denied = || {
             Error::denied(format!(
@@ -68,7 +68,6 @@ impl Volumes {
                  (see `larder explain --as {key} PATH`)"
             ))
         };
-        filesystem.discover(directory.mount.as_str()).await?;
         if !filesystem.visibility().shows_mount(&caller, directory.mount.as_str()) {
             return Err(denied());
         }

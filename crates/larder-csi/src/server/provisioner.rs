@@ -107,9 +107,10 @@ impl VolumeProvisioner for Provisioner {
     fn create(&self, volume: ProvisionedVolume) -> BoxFuture<'_, Result<ProvisionedVolume>> {
         Box::pin(async move {
             let ProvisionedVolume { path, capacity } = volume;
-            let paths = VolumePaths::parse(&path).ok_or_else(|| {
-                Error::invalid(format!("{path} cannot be a volume; correct the StorageClass"))
-            })?;
+            let paths =
+                VolumePaths::parse(&path, &self.filesystem.mount_points()).ok_or_else(|| {
+                    Error::invalid(format!("{path} cannot be a volume; correct the StorageClass"))
+                })?;
             let record = self.create_directory(&paths, capacity).await?;
             Ok(ProvisionedVolume { path, capacity: record.capacity })
         })
@@ -117,7 +118,9 @@ impl VolumeProvisioner for Provisioner {
 
     fn find(&self, path: String) -> BoxFuture<'_, Result<Option<ProvisionedVolume>>> {
         Box::pin(async move {
-            let Some(paths) = VolumePaths::parse(&path) else { return Ok(None) };
+            let Some(paths) = VolumePaths::parse(&path, &self.filesystem.mount_points()) else {
+                return Ok(None);
+            };
             let record = VolumeRecord::read(&self.filesystem, &paths.record).await?;
             Ok(record.map(|it| ProvisionedVolume { path, capacity: it.capacity }))
         })
@@ -125,7 +128,9 @@ impl VolumeProvisioner for Provisioner {
 
     fn delete(&self, path: String) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let Some(VolumePaths { directory, record }) = VolumePaths::parse(&path) else {
+            let Some(VolumePaths { directory, record }) =
+                VolumePaths::parse(&path, &self.filesystem.mount_points())
+            else {
                 return Ok(());
             };
             if VolumeRecord::read(&self.filesystem, &record).await?.is_none() {
@@ -149,7 +154,9 @@ impl VolumeProvisioner for Provisioner {
 
     fn usage(&self, path: String) -> BoxFuture<'_, Result<Option<VolumeUsage>>> {
         Box::pin(async move {
-            let Some(paths) = VolumePaths::parse(&path) else { return Ok(None) };
+            let Some(paths) = VolumePaths::parse(&path, &self.filesystem.mount_points()) else {
+                return Ok(None);
+            };
             let clock = self.filesystem.clock();
             let directory = paths.directory.clone();
             let result = {

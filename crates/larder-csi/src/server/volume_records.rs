@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{Filesystem, Grant, ReadOptions};
-use larder_core::{Attributes, Error, Key, Path, Result, optional};
+use larder_core::{Attributes, Error, Key, MountPoints, Path, Result, optional};
 use larder_protocol::wire::{message::StatRequest, write::WriteRequest};
 use serde::{Deserialize, Serialize};
 
@@ -34,8 +34,8 @@ pub(super) struct VolumeRecord {
 
 impl VolumePaths {
     /// Returns `None` if the driver could not have created `path`.
-    pub(super) fn parse(path: &str) -> Option<Self> {
-        let Path { mount, key, .. } = path.strip_prefix('/').and(path.parse::<Path>().ok())?;
+    pub(super) fn parse(path: &str, points: &MountPoints) -> Option<Self> {
+        let Path { mount, key, .. } = path.strip_prefix('/').and(points.resolve(path).ok())?;
         let names = Vec::from_iter(key.as_str().split('/'));
         let [root @ .., namespace, name] = names.as_slice() else { return None };
         if names.iter().any(|it| matches!(*it, "" | "." | ".." | RECORDS)) {
@@ -107,7 +107,9 @@ mod tests {
 
     #[test]
     fn only_a_directory_in_a_namespace_can_be_a_volume() {
-        let record = |path| VolumePaths::parse(path).map(|it| it.record.to_string());
+        let record = |path| {
+            VolumePaths::parse(path, &MountPoints::default()).map(|it| it.record.to_string())
+        };
         assert_eq!(record("/lake/a/b/team/pvc-1").unwrap(), "/lake/a/b/.volumes/team/pvc-1");
         assert_eq!(record("/lake/team/pvc-1").unwrap(), "/lake/.volumes/team/pvc-1");
         let others = ["", "train", "lake/a/b", "/", "/lake", "/lake/", "/lake/team", "/lake/team/"];

@@ -72,7 +72,7 @@ async fn write(
     Params(query): Params<WriteQuery>,
     incoming: Request,
 ) -> JsonReply<FileStatus> {
-    let path: Path = query.path.parse()?;
+    let path = call.path(&query.path).await?;
     let attributes = query.attributes()?;
     let length = incoming.headers().get(CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
@@ -105,7 +105,7 @@ async fn write(
 }
 
 async fn remove(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<()> {
-    let path: Path = body.path.parse()?;
+    let path = call.path(&body.path).await?;
     Ok(Json(call.context.filesystem.remove(&Grant::deferred(call.caller), path).await?))
 }
 
@@ -114,8 +114,8 @@ async fn rename(
     Extension(transfers): Extension<Transfers>,
     JsonBody(body): JsonBody<CopyBody>,
 ) -> JsonReply<CopyResponse> {
-    let from: Path = body.from.parse()?;
-    let to: Path = body.to.parse()?;
+    let from = call.path(&body.from).await?;
+    let to = call.path(&body.to).await?;
     let grant = Grant::deferred(call.caller);
     if loses_link(&call.context.filesystem, &grant, &from, &to).await {
         return Err(Error::invalid(format!(
@@ -147,7 +147,7 @@ async fn links(call: Call, JsonBody(paths): JsonBody<Vec<String>>) -> JsonReply<
     let grant = Grant::deferred(call.caller);
     let mut links = Vec::new();
     for text in paths {
-        if is_local_link(filesystem, &grant, &text.parse()?).await? {
+        if is_local_link(filesystem, &grant, &filesystem.path_of(&text).await?).await? {
             links.push(text);
         }
     }
@@ -167,8 +167,8 @@ async fn copy(
     Extension(transfers): Extension<Transfers>,
     JsonBody(body): JsonBody<CopyBody>,
 ) -> JsonReply<CopyResponse> {
-    let from: Path = body.from.parse()?;
-    let to: Path = body.to.parse()?;
+    let from = call.path(&body.from).await?;
+    let to = call.path(&body.to).await?;
     let grant = Grant::deferred(call.caller);
     let transfer = call.context.filesystem.copy_file(&grant, CopyRequest::new(from, to.clone()));
     let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;

@@ -29,13 +29,13 @@ async fn dataset<const CONFIRMS: bool>(
     call: Call,
     JsonBody(body): JsonBody<DatasetBody>,
 ) -> JsonReply<DatasetReport> {
-    let path = body.path.parse()?;
+    let path = call.path(&body.path).await?;
     let request = DatasetRequest { path: &path, zones: &body.zones, confirms: CONFIRMS };
     Ok(Json(call.context.jobs.dataset(&call.caller, request).await?))
 }
 
 async fn release(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<Vec<PinReport>> {
-    Ok(Json(call.context.jobs.release_pins(&body.path.parse()?).await?))
+    Ok(Json(call.context.jobs.release_pins(&call.path(&body.path).await?).await?))
 }
 
 async fn set_rule(call: Call, JsonBody(rule): JsonBody<RuleReport>) -> JsonReply<()> {

@@ -21,7 +21,7 @@ use larder_control::{
     DirectoryIdentity, FreeBody, JobBody, JobStateBody, LoadLine, PathBody, RetryBody,
     job::{JobKind, JobReport, JobState, LoadProgress},
 };
-use larder_core::{Error, Path};
+use larder_core::Error;
 use larder_jobs::{JobSpec, free_reply};
 use serde::{Deserialize, Serialize};
 
@@ -154,9 +154,8 @@ fn to_load_line(report: JobReport) -> LoadLine {
 pub(crate) async fn free(call: Call, JsonBody(body): JsonBody<FreeBody>) -> JsonReply<FreeReply> {
     let FreeBody { path, recursive, unpin } = body;
     // Require a `/mount/key` path. Other jobs also accept `file://` URIs, but eviction does not.
-    let parsed: Path = path.parse()?;
-    let covers = |pin: &str| pin.parse::<Path>().is_ok_and(|pin| pin.covers(&parsed));
-    if !recursive && !unpin && !call.context.jobs.pins().iter().any(|pin| covers(&pin.path)) {
+    let parsed = call.path(&path).await?;
+    if !recursive && !unpin && call.context.jobs.pins_over(&parsed).is_empty() {
         let request = FreeRequest { path: parsed, recursive };
         return Ok(Json(call.context.filesystem.free(&call.caller, request).await?));
     }

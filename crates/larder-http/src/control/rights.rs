@@ -17,7 +17,7 @@ use larder_client::{
     },
 };
 use larder_control::PathBody;
-use larder_core::{Error, Path, Result};
+use larder_core::{Error, Result};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -100,13 +100,17 @@ async fn admit_policies(filesystem: &Filesystem, changes: &[KeyChange]) -> Resul
 }
 
 async fn purge(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<PurgeReceipt> {
-    let path: Path = body.path.parse()?;
-    call.context.filesystem.discover(path.mount.as_str()).await?;
+    let path = call.path(&body.path).await?;
     call.context.filesystem.mount(&path.mount)?;
     let mut receipt = call.context.key_store.purge(&path).await?;
     if let Some(snapshots) = &call.context.snapshots {
         receipt.warnings = snapshots.retained_copies(&path).await;
     }
+    let inner = call.context.filesystem.mount_points().inside(&path);
+    let left_out = inner.iter().map(|it| it.directory());
+    receipt
+        .warnings
+        .extend(left_out.map(|it| format!("{it} is another mount; purge it by itself")));
     call.audit.set("warnings", receipt.warnings.clone());
     call.audit.set("nodes", json!(receipt.nodes));
     if !receipt.is_complete() {
@@ -126,7 +130,7 @@ async fn decisions(
 ) -> JsonReply<BTreeMap<&'static str, PolicyDecision>> {
     let Call { context, .. } = call;
     let DecisionQuery { key, path, from } = query;
-    let path: Path = path.parse()?;
+    let path = context.filesystem.path_of(&path).await?;
     let identity = context.filesystem.rights().named_identity(&key);
     if identity.key().is_none() {
         return Err(Error::not_found(format!(
@@ -134,7 +138,6 @@ async fn decisions(
         ))
         .into());
     }
-    context.filesystem.discover(path.mount.as_str()).await?;
     // Evaluate the policy as for a request to this node's S3 endpoint.
     let has_tls =
         context.front_ends.iter().any(|it| it.face == "s3" && it.address.starts_with("https:"));

@@ -24,7 +24,7 @@ use larder_client::{
     message::{CacheRequest, DiskReport, ListPage, ListRequest, ListStart, StatRequest},
 };
 use larder_control::{BenchBody, ExplainResponse, StatResponse, StatusDocument};
-use larder_core::{ByteRange, Error, Path, RangeSpec};
+use larder_core::{ByteRange, Error, RangeSpec};
 use larder_overview::{Overview, Viewer};
 use serde::Deserialize;
 
@@ -85,6 +85,7 @@ pub(super) fn router(context: HttpContext) -> Router {
         .route("/v1/status", get(status))
         .route("/v1/overview", get(overview))
         .route("/v1/idle", get(idle::wait))
+        .route("/v1/resolve", get(async |PathParam(path)| Json(path)))
         .route("/v1/list", get(list))
         .route("/v1/stat", get(stat))
         .route("/v1/cat", get(cat))
@@ -122,7 +123,7 @@ pub(crate) async fn overview(call: Call, Params(query): Params<SinceQuery>) -> J
 }
 
 async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<ListPage> {
-    let path: Path = query.path.parse()?;
+    let path = call.path(&query.path).await?;
     let request = ListRequest {
         mount: path.mount,
         prefix: path.key.to_string(),
@@ -132,7 +133,7 @@ async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<ListPag
         current: false,
         now: query.now.unwrap_or(false),
     };
-    let reply = call.context.filesystem.list(&call.caller, request).await?;
+    let reply = call.context.filesystem.list_across(&call.caller, request).await?;
     Ok(Json((*reply.page).clone()))
 }
 
@@ -147,7 +148,7 @@ async fn stat(call: Call, PathParam(path): PathParam) -> JsonReply<StatResponse>
 }
 
 pub(crate) async fn cat(call: Call, Params(query): Params<CatQuery>) -> Result<Response, ApiError> {
-    let path: Path = query.path.parse()?;
+    let path = call.path(&query.path).await?;
     let span = match (query.offset.unwrap_or(0), query.length) {
         (0, None) => RangeSpec::All,
         (start, None) => RangeSpec::From(start),
@@ -205,7 +206,7 @@ async fn flush(call: Call, JsonBody(body): JsonBody<FlushBody>) -> JsonReply<()>
         let kind = if body.before_stop { BarrierKind::Stop } else { BarrierKind::Flush };
         return Ok(Json(filesystem.flush_node(kind).await?));
     };
-    let path: Path = path.parse()?;
+    let path = call.path(&path).await?;
     match body.only_this_node {
         true => filesystem.flush_on_node(&path).await?,
         false => filesystem.flush(&path).await?,

@@ -94,7 +94,7 @@ impl Creation {
         let Self { jobs, snapshots, audit, uid, snapshot, path, .. } = self;
         let Self { keep, no_keep, at, trusts_history, .. } = self;
         let snapshot = SnapshotName::parse(&snapshot)?;
-        let path = format!("/{}/{path}", snapshot.origin());
+        let path = snapshot.origin().join(&path);
         let name = snapshot.label().to_owned();
         let spec = JobSpec {
             reports_files: true,
@@ -106,7 +106,9 @@ impl Creation {
         while let Some(chunk) = chunks.try_next().await? {
             for line in chunk.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice) {
                 findings += 1;
-                let _ = events.send(SnapshotEvent::Finding(snapshot_finding(line))).await;
+                let _ = events
+                    .send(SnapshotEvent::Finding(snapshot_finding(snapshot.origin(), line)))
+                    .await;
             }
         }
         let report = jobs.wait(&id).await?;

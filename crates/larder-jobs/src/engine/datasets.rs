@@ -40,8 +40,7 @@ impl Jobs {
 
     /// Returns the pins at and above `path`.
     pub fn pins_over(&self, path: &Path) -> Vec<PinReport> {
-        let covers = |it: &str| it == "/" || it.parse().is_ok_and(|it: Path| it.covers(path));
-        self.pins().into_iter().filter(|it| covers(&it.path)).collect()
+        self.pins().into_iter().filter(|it| path.is_within(&it.path)).collect()
     }
 
     fn pins_of_loads(&self) -> Vec<PinReport> {
@@ -110,7 +109,7 @@ impl Jobs {
             report = zones::combine(&covered, &counts.await?);
         }
         let overlaps =
-            |it: &str| it == "/" || it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
+            |it: &str| it.parse().is_ok_and(|it| is_within(path, &it) || is_within(&it, path));
         let is_covered =
             |job: &Job| covered.iter().any(|it| zones::selects(&job.options.zones, &it.name));
         let mut jobs =
@@ -140,9 +139,7 @@ impl Jobs {
     /// Returns the nearest rule at or above `path`, with what it inherits unless a pin replaces it.
     async fn rule_of(&self, path: &Path) -> Result<Option<RuleReport>> {
         let filesystem = &self.0.filesystem;
-        let applies = |it: &RuleReport| {
-            it.path == "/" || it.path.parse().is_ok_and(|it: Path| it.covers(path))
-        };
+        let applies = |it: &RuleReport| it.path.starts_with('/') && path.is_within(&it.path);
         let stated = filesystem.report().await?.rules.into_iter().rfind(applies);
         let effective = filesystem.explain(&Caller::larder(), path).await?.rule;
         Ok(stated.map(|stated| effective.filter(|it| it.path == stated.path).unwrap_or(stated)))
@@ -172,11 +169,11 @@ impl Jobs {
         }
         let mut rest = JobOptions { pin_seconds: None, revision: None, ..options.clone() };
         (rest.bytes_per_second, rest.is_dry_run, rest.window, rest.zones) = Default::default();
-        (rest.is_everywhere, rest.share) = Default::default();
+        (rest.is_everywhere, rest.share, rest.skips_inner_mounts) = Default::default();
         if rest != JobOptions::default() {
             return Err(Error::invalid("a pin covers a whole directory; omit the filters"));
         }
-        let path: Path = path.trim_end_matches('/').parse()?;
+        let path = filesystem.resolve(&format!("/{}", path.trim_matches('/')))?;
         let caller = user(*uid);
         let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
         self.0.pins.check_room(&path, bytes, options)?;
@@ -230,7 +227,7 @@ impl Jobs {
     /// Returns whether a sample finds files of a reload missing, and no job is loading them.
     async fn is_neglected(&self, reload: &JobSpec) -> bool {
         let JobKind::Load { path } = &reload.work else { return false };
-        let Ok(path) = path.parse() else { return false };
+        let Ok(path) = self.0.filesystem.resolve(path) else { return false };
         let request = DatasetRequest { path: &path, zones: &reload.options.zones, confirms: false };
         // Only some columns of a table may be pinned.
         reload.options.table.is_none()
@@ -252,7 +249,8 @@ impl Jobs {
             })
         };
         self.pins_of_loads().iter().any(|pin| {
-            (pin.is_everywhere || pin.path.parse().is_ok_and(has_zones)) && !is_loaded(pin)
+            (pin.is_everywhere || self.0.filesystem.resolve(&pin.path).is_ok_and(has_zones))
+                && !is_loaded(pin)
         })
     }
 
@@ -261,10 +259,16 @@ impl Jobs {
     fn reloads(&self) -> Vec<JobSpec> {
         let mut specs = Vec::new();
         for (PinReport { path, .. }, options) in self.0.pins.of_loads() {
-            let Some((options, parsed)) = options.zip(path.parse::<Path>().ok()) else { continue };
+            let Some((options, parsed)) = options.zip(self.0.filesystem.resolve(&path).ok()) else {
+                continue;
+            };
             let mut covered = zones::covered(&self.0.filesystem, &parsed.mount, &options.zones);
             // The pin outlives its team's share.
-            let options = JobOptions { share: None, ..options };
+            let options = JobOptions {
+                share: None,
+                skips_inner_mounts: self.0.filesystem.nested_mount_points().is_some(),
+                ..options
+            };
             let spec = JobSpec { options, ..JobSpec::new(JobKind::Load { path }) };
             if covered.len() == 1 && spec.options.zones.is_empty() {
                 specs.push(spec);

@@ -32,7 +32,8 @@ impl Jobs {
     /// Fails with `Denied` if the key may not read all of the directory, or may not pin it.
     pub async fn plan_key_load(&self, load: KeyLoad<'_>) -> Result<JobSpec> {
         let KeyLoad { key, caller, path, pin_seconds } = load;
-        let directory: Path = format!("{}/", path.trim_end_matches('/')).parse()?;
+        let directory = format!("{}/", path.trim_end_matches('/'));
+        let directory = self.0.filesystem.path_of(&directory).await?;
         if !self.may_read_all(caller, &directory) {
             return Err(Error::denied(format!(
                 "the key {key} may not list and read all of {directory}, so it cannot load it; \

@@ -8,6 +8,7 @@ pub(crate) mod datasets;
 mod file_lists;
 pub(crate) mod full_paths;
 mod health;
+mod inner_mounts;
 pub(crate) mod jobs;
 pub(crate) mod key_loads;
 mod lease;

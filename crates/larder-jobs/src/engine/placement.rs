@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use larder_client::MountRecord;
-use larder_core::{Error, MountName, Path, Result};
+use larder_core::{Error, MountName, Result, SnapshotName};
 use larder_protocol::{
     member::WorkerId,
     wire::job::{Job, JobKind, JobOptions, Voter},
@@ -85,6 +85,19 @@ impl Scheduler {
 
     /// Rejects a job if one of its mounts now refers to a different store under the same name.
     pub(crate) fn check_mounts(&self, job: &Job) -> Result<()> {
+        let (_, paths) = job.work.command_line();
+        let names = paths.into_iter().chain(job.options.backup_dir.as_deref());
+        let has_moved = |name: &&str| {
+            let mount = self.filesystem.resolve(name).ok().filter(|_| !is_local(name));
+            let mount = mount.and_then(|it| self.filesystem.mount(&it.mount).ok());
+            // A node mounts a snapshot only when it needs it.
+            let has_snapshot = job.places.keys().any(|it| SnapshotName::parse(it).is_ok());
+            mount.is_some_and(|it| !job.places.contains_key(&it.name) && !has_snapshot)
+        };
+        if let Some(name) = names.into_iter().find(has_moved).filter(|_| !job.places.is_empty()) {
+            let problem = format!("{name} is in another mount than when the job started");
+            return Err(Error::invalid(problem + "; start a new job"));
+        }
         let is_other = |(name, location): &(&MountName, &String)| {
             self.filesystem.mount(name).is_ok_and(|mount| mount.location_id() != **location)
         };
@@ -113,7 +126,7 @@ impl Scheduler {
                 is_alone = true;
                 continue;
             }
-            let path: Path = name.parse()?;
+            let path = self.filesystem.resolve(name)?;
             let hinted = |error: Error| match needs_mounts {
                 true => error,
                 false => {

@@ -101,7 +101,7 @@ impl Scheduler {
             let root = MountRecord { uri: format!("{FILE}/"), endpoint: None, ..own.clone() };
             return Some((root, location[FILE.len()..].trim_start_matches('/').to_owned()));
         }
-        let Path { mount, key } = location.parse().ok()?;
+        let Path { mount, key } = self.filesystem.resolve(location).ok()?;
         let mounts = self.filesystem.mounts();
         let same_store = mounts.iter().find(|it| job.places.get(&mount) == Some(&it.location_id()));
         let found = same_store.or_else(|| mounts.iter().find(|it| it.name == mount));

@@ -160,6 +160,7 @@ impl Jobs {
         let is_confirmed = spec.is_confirmed;
         let scheduler = &self.0;
         scheduler.discover(&spec.work).await?;
+        super::inner_mounts::refuse_inner_mounts(&scheduler.filesystem, &spec)?;
         let revision = Some(if scheduler.check_zones(&spec)? { ZONE_REVISION } else { REVISION });
         let spec = scheduler.resolve_full_paths(uid, spec).await?;
         let JobSpec { work, options, files, reports_files: names_files, trusts_history, .. } =
@@ -314,8 +315,7 @@ impl Scheduler {
         let (_, locations) = work.command_line();
         for location in locations {
             if !is_local(location) {
-                let Path { mount, key } = &location.parse()?;
-                self.filesystem.discover(mount.as_str()).await?;
+                let Path { mount, key } = &self.filesystem.path_of(location).await?;
                 self.filesystem.recall(None, UploadScope::Mount(mount)).await?;
                 self.filesystem.recall(None, UploadScope::Prefix(mount, key.as_str())).await?;
             }
@@ -326,7 +326,7 @@ impl Scheduler {
     /// Rejects a load into an unknown zone. Returns whether the job is a load that involves zones.
     fn check_zones(&self, JobSpec { work, options, .. }: &JobSpec) -> Result<bool> {
         let JobKind::Load { path } = work else { return Ok(false) };
-        let mount = path.parse::<Path>()?.mount;
+        let mount = self.filesystem.resolve(path)?.mount;
         zones::check_known(&self.filesystem, &mount, &options.zones)?;
         Ok(!options.zones.is_empty() || self.filesystem.admin().zones(&mount).len() > 1)
     }

@@ -50,7 +50,7 @@ impl Scheduler {
         let dead: Vec<String> = dead.map(|key| load_table::path_of(directory, key)).collect();
         let caller = &user(job.uid);
         let evict = |path: String| async move {
-            let request = FreeRequest { path: path.parse()?, recursive: false };
+            let request = FreeRequest { path: self.filesystem.resolve(&path)?, recursive: false };
             self.filesystem.free(caller, request).await.map(drop)
         };
         stream::iter(dead).map(evict).buffer_unordered(EVICTIONS_MAX).try_collect().await

@@ -37,7 +37,11 @@ pub fn free_reply(report: JobReport) -> FreeReply {
 impl Free {
     /// Returns whether `pin` is at or below `path`, as far as the job evicts that.
     fn contains(&self, path: &Path, pin: &Path) -> bool {
-        if self.recursive { is_within(pin, path) } else { pin == path }
+        if self.recursive {
+            is_within(pin, path)
+        } else {
+            pin.to_string().trim_end_matches('/') == path.to_string().trim_end_matches('/')
+        }
     }
 
     /// Rejects the eviction of pinned files, unless that was requested.
@@ -45,7 +49,7 @@ impl Free {
         if self.unpin {
             return Ok(());
         }
-        let path: Path = self.path.parse()?;
+        let path = context.filesystem.resolve(&self.path)?;
         let overlaps = |pin: Path| self.contains(&path, &pin) || is_within(&path, &pin);
         let mut pins: Vec<_> = context.pins.all().into_iter().map(|pin| pin.path).collect();
         pins.retain(|pin| pin.parse().is_ok_and(overlaps));
@@ -85,7 +89,7 @@ impl Kind for Free {
     }
 
     async fn validate(&self, context: &JobContext) -> Result<()> {
-        context.filesystem.mount(&self.path.parse::<Path>()?.mount)?;
+        context.filesystem.mount(&context.filesystem.resolve(&self.path)?.mount)?;
         self.check_pins(context)
     }
 
@@ -97,7 +101,8 @@ impl Kind for Free {
 #[async_trait]
 impl Operation for Free {
     async fn run(&self, context: &JobContext, progress: &Progress) -> Result<()> {
-        let request = FreeRequest { path: self.path.parse()?, recursive: self.recursive };
+        let path = context.filesystem.resolve(&self.path)?;
+        let request = FreeRequest { path, recursive: self.recursive };
         let grant = caller(&context.job);
         progress.checkpoint().await?;
         // A job that is resumed may find pins that were made after its start.

@@ -81,7 +81,7 @@ impl Kind for Load {
     }
 
     async fn validate(&self, context: &JobContext) -> Result<()> {
-        context.filesystem.mount(&self.path.parse::<Path>()?.mount).map(drop)
+        context.filesystem.mount(&context.filesystem.resolve(&self.path)?.mount).map(drop)
     }
 
     fn open(&self, context: &JobContext) -> Result<Work> {
@@ -103,7 +103,7 @@ impl Kind for Load {
             },
             filesystem: Arc::clone(&context.filesystem),
             caller: caller(&context.job),
-            path: self.path.parse()?,
+            path: context.filesystem.resolve(&self.path)?,
             room: None,
             began: context.job.began,
         };

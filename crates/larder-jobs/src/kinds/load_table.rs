@@ -65,7 +65,7 @@ pub(crate) async fn resolve(
     options: &TableOptions,
     job: &JobOptions,
 ) -> Result<ResolvedTable> {
-    let path: Path = options.metadata_file.as_deref().unwrap_or(path).parse()?;
+    let path = reader.filesystem.resolve(options.metadata_file.as_deref().unwrap_or(path))?;
     let TableOptions { delta_version, external_files, .. } = *options;
     let wanted = SnapshotRef { path, delta_version, external_files };
     let snapshot = reader.snapshot(&wanted).await?;
@@ -176,7 +176,9 @@ impl FileWork for TableLoader {
 
     async fn process(&self, file: &Entry, step: Step<'_>) -> StepOutcome {
         let path = path_of(&self.task().from.name(""), &file.key);
-        let result = async { self.load(path.parse()?, file, step.round).await }.await;
+        let result =
+            async { self.load(self.loader.filesystem.resolve(&path)?, file, step.round).await }
+                .await;
         let mut outcome = self.loader.conclude(file, step, result);
         let reported = outcome.counters.errors.iter_mut().map(|error| &mut error.path);
         reported

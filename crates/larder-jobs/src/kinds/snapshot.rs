@@ -52,18 +52,18 @@ struct JobObserver<'a> {
 }
 
 /// Returns the finding that a line in the per-file report of a snapshot job stands for.
-pub fn snapshot_finding(line: FileResult) -> Finding {
+pub fn snapshot_finding(mount: &MountName, line: FileResult) -> Finding {
     let what =
         FINDINGS.iter().find(|(_, mark)| *mark == line.mark).map_or(UNREADABLE, |(what, _)| *what);
     // Strip the mount: report lines use `/mount/key`, but findings use only the key.
-    let key = line.path.splitn(3, '/').nth(2).unwrap_or_default();
+    let key = line.path.strip_prefix(&mount.directory()).unwrap_or_default();
     Finding { what: what.to_owned(), path: key.to_owned(), why: line.why.unwrap_or_default() }
 }
 
 impl CreateSnapshot {
     /// Returns the parameters of an attempt that starts at `created`.
-    fn attempt(&self, created: UnixMillis) -> Result<NewSnapshot> {
-        let Path { mount, key } = self.path.parse()?;
+    fn attempt(&self, context: &JobContext, created: UnixMillis) -> Result<NewSnapshot> {
+        let Path { mount, key } = context.filesystem.resolve(&self.path)?;
         let protection = match (self.keep, self.no_keep) {
             (true, true) => return Err(Error::invalid("--keep excludes --no-keep; omit one")),
             (true, false) => Protection::Copies,
@@ -96,7 +96,7 @@ impl Kind for CreateSnapshot {
     }
 
     async fn validate(&self, context: &JobContext) -> Result<()> {
-        let new = self.attempt(context.job.began)?;
+        let new = self.attempt(context, context.job.began)?;
         let snapshots = context.snapshot_service()?;
         let late = || {
             Error::unavailable(format!(
@@ -131,7 +131,7 @@ impl Kind for CreateSnapshot {
 impl Operation for CreateSnapshot {
     async fn run(&self, context: &JobContext, progress: &Progress) -> Result<()> {
         let snapshots = context.snapshot_service()?;
-        let mount = self.path.parse::<Path>()?.mount;
+        let mount = context.filesystem.resolve(&self.path)?.mount;
         let name = SnapshotName::new(&mount, &self.name)?;
         progress.checkpoint().await?;
         let info = match written_earlier(&snapshots, &name, progress).await? {
@@ -145,7 +145,7 @@ impl Operation for CreateSnapshot {
                 progress.begin_attempt().await?;
                 let created = context.filesystem.clock().now();
                 let observer = JobObserver { context, progress, mount: &mount, created };
-                let result = snapshots.create(self.attempt(created)?, &observer).await;
+                let result = snapshots.create(self.attempt(context, created)?, &observer).await;
                 result.map_err(|error| name_lease_holder(error, &mount, progress))?;
                 snapshots.describe(&name).await?
             }
@@ -199,7 +199,7 @@ impl CreationObserver for JobObserver<'_> {
             ResultCode::Failed => Error::unsupported(&why),
             _ => Error::stale(format!("{what} {why}")),
         };
-        let path = format!("/{}/{path}", self.mount);
+        let path = self.mount.join(&path);
         self.progress.update(|range| range.counters.fail(JobError::new(&path, &error)));
         if self.context.job.names_files {
             let line = FileResult { mark, path, length: 0, why: Some(why) };

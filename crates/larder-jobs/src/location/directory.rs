@@ -107,7 +107,7 @@ impl Location {
             let view = LocationView::default();
             return Ok(Self::Local { store, prefix, with_file, view });
         }
-        let mut directory: Path = location.parse()?;
+        let mut directory = filesystem.resolve(location)?;
         filesystem.mount(&directory.mount)?;
         let key = directory.key.as_str();
         let with_file = !key.is_empty() && !key.ends_with('/');
@@ -433,7 +433,9 @@ impl Location {
 
     /// Returns a file's path in its mount.
     pub(crate) fn path(&self, key: &str) -> Result<Path> {
-        self.name(key).parse()
+        let name = self.name(key);
+        let Some(mount) = self.mount() else { return name.parse() };
+        Ok(Path::new(mount.clone(), Key::new(name.get(mount.directory().len()..).unwrap_or(""))?))
     }
 }
 

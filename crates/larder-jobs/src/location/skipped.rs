@@ -74,8 +74,8 @@ impl Location {
 
     /// Formats a store-level name for display.
     fn display_name(&self, name: &str) -> String {
-        let mount = self.mount().map_or(String::new(), |mount| format!("/{mount}"));
-        format!("{mount}/{}", name.escape_debug())
+        let mount = self.mount().map_or_else(|| "/".to_owned(), |mount| mount.directory());
+        format!("{mount}{}", name.escape_debug())
     }
 }
 

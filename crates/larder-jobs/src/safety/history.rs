@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Keeps a job from removing a file only because an incomplete snapshot lacks it.
 
-use larder_core::{Error, Path, Result};
+use larder_core::{Error, Result};
 use larder_protocol::wire::job::{CopySpec, JobKind};
 
 use crate::{location::directory::is_local, task::context::JobContext};
@@ -14,7 +14,7 @@ pub(crate) async fn refuse_incomplete_source(context: &JobContext) -> Result<()>
     if is_local(from) || context.job.options.is_dry_run {
         return Ok(());
     }
-    let mount = context.filesystem.mount(&from.parse::<Path>()?.mount)?;
+    let mount = context.filesystem.mount(&context.filesystem.resolve(from)?.mount)?;
     let Some(name) = mount.snapshot_name() else { return Ok(()) };
     match context.snapshot_service()?.describe(&name).await?.history_gap() {
         Some(gap) => Err(Error::invalid(format!(

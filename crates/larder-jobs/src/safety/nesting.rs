@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Detects locations that contain each other, or a snapshot folder, by their resolved names.
 
-use larder_core::{Error, Path, Result, StoreKind, path::snapshot_folder};
+use larder_core::{Error, Result, StoreKind, path::snapshot_folder};
 
 use crate::{
     location::{
@@ -58,7 +58,7 @@ pub(crate) async fn canonical_location(
     let (endpoint, uri) = if is_local(&name) {
         (None, name)
     } else {
-        let path: Path = name.parse()?;
+        let path = context.filesystem.resolve(&name)?;
         let record = context.filesystem.mount(&path.mount)?;
         let apart = (record.kind == StoreKind::Snapshot).then(|| record.name.to_string());
         let endpoint =

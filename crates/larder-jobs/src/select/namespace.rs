@@ -4,14 +4,15 @@
 use std::collections::BTreeSet;
 
 use larder_client::MountRecord;
-use larder_core::{Error, MountName, MountPoint, Result, SnapshotName, StoreKind};
+use larder_core::{Error, MountName, MountPoint, MountPoints, Path, Result, StoreKind, path::join};
 use larder_ufs::location::redact_credentials;
 
 /// What a running server exposes.
 #[derive(Debug)]
 pub struct Namespace {
     /// The name and canonical store URI of each mount, except snapshots.
-    stores: Vec<(String, String)>,
+    stores: Vec<(MountName, String)>,
+    points: MountPoints,
     /// The FUSE mount point, if there is one.
     pub mount_point: Option<MountPoint>,
 }
@@ -20,15 +21,18 @@ impl Namespace {
     /// Describes a server with these mounts.
     pub fn new(mounts: &[MountRecord], mount_point: Option<MountPoint>) -> Self {
         let mounts = mounts.iter().filter(|it| it.kind != StoreKind::Snapshot);
-        Self {
-            stores: mounts.map(|it| (it.name.to_string(), it.uri.clone())).collect(),
-            mount_point,
-        }
+        Self::of_stores(mounts.map(|it| (it.name.clone(), it.uri.clone())).collect(), mount_point)
     }
 
     /// Describes a server by the name and canonical URI of each store.
-    pub fn of_stores(stores: Vec<(String, String)>, mount_point: Option<MountPoint>) -> Self {
-        Self { stores, mount_point }
+    pub fn of_stores(stores: Vec<(MountName, String)>, mount_point: Option<MountPoint>) -> Self {
+        let points = MountPoints::new(stores.iter().map(|(name, _)| (name.clone(), false)));
+        Self { stores, points, mount_point }
+    }
+
+    /// Returns whether a mount is at `/`, so that any top-level name may exist.
+    pub fn has_root(&self) -> bool {
+        self.points.has_root()
     }
 
     /// Converts a path or a URI that was typed without a working directory. A name that is a mount
@@ -49,23 +53,29 @@ impl Namespace {
         Ok(on_mount.unwrap_or_else(|| format!("/{relative}")))
     }
 
-    /// Returns whether `name` is a mount, or has the form of a snapshot name for a mount. Only the
-    /// form can be checked: snapshots are mounted on first use, so the server cannot list them.
+    /// Returns whether the top-level directory `name` is a mount, leads to one, or has the form of
+    /// a snapshot name for a mount. Only the form can be checked: snapshots are mounted on first
+    /// use, so the server cannot list them.
     pub fn has_mount(&self, name: &str) -> bool {
-        let Ok(name) = MountName::from_user_input(name) else { return false };
-        let origin = SnapshotName::origin_in(name.as_str());
-        let mut mounts = self.stores.iter().map(|(mount, _)| mount.as_str());
-        mounts.any(|mount| mount == name.as_str() || origin == Some(mount))
+        let Ok(Path { mount, .. }) = name.parse() else { return false };
+        self.points.contains(&mount)
+            || !self.points.below(&mount.directory()).is_empty()
+            || !self.points.possible_snapshots(name).is_empty()
     }
 
     /// Converts the URI `typed` to a Larder path. The URI may refer to a bucket of Larder's S3
-    /// endpoint, or to a location in a mount's store.
+    /// endpoint, to a location in a mount's store, or to a path that Alluxio had.
     ///
     /// Fails unless it matches exactly one path.
     pub fn path_of_uri(&self, typed: &str) -> Result<String> {
         let uri = typed.strip_prefix("s3a://").map_or(typed.to_owned(), |it| format!("s3://{it}"));
-        let in_stores =
-            self.stores.iter().filter_map(|(name, store)| Some(join(name, key_in(store, &uri)?)));
+        if let Some(address) = typed.strip_prefix("alluxio://") {
+            return Ok(address.find('/').map_or("/", |start| &address[start..]).to_owned());
+        }
+        let in_stores = self.stores.iter().filter_map(|(name, store)| {
+            let key = key_in(store, &uri).filter(|it| self.points.hiding(name, it).is_none())?;
+            Some(name.join(key))
+        });
         let mut paths: BTreeSet<String> = in_stores.collect();
         // A URL may carry a password or a signature.
         let shown = redact_credentials(typed.split('?').next().unwrap_or_default());
@@ -102,10 +112,6 @@ fn key_in<'a>(store: &str, uri: &'a str) -> Option<&'a str> {
     if rest.is_empty() || store.ends_with('/') { Some(rest) } else { rest.strip_prefix('/') }
 }
 
-fn join(mount: &str, key: &str) -> String {
-    format!("/{mount}/{key}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,9 +127,10 @@ mod tests {
             ("one", "s3://two"),
             ("two", "gs://pond/a"),
             ("disk", "file:///"),
+            ("/lake/in/ner", "s3://inner"),
         ];
-        let stores = stores.map(|(name, uri)| (name.to_owned(), uri.to_owned())).to_vec();
-        let namespace = Namespace { stores, mount_point: None };
+        let stores = stores.map(|(name, uri)| (MountName::new(name).unwrap(), uri.to_owned()));
+        let namespace = Namespace::of_stores(stores.into(), None);
         for (uri, expected) in [
             ("s3://lake/a//b/", Ok("/lake/a//b/")),
             ("s3a://lake", Ok("/lake/")),
@@ -134,6 +141,9 @@ mod tests {
             ("s3://same/x", Ok("/same/x")),
             ("gs://pond/a/x", Ok("/two/x")),
             ("file:///etc/x", Ok("/disk/etc/x")),
+            ("s3://inner/x", Ok("/lake/in/ner/x")),
+            ("alluxio://master:19998/lake/x", Ok("/lake/x")),
+            ("s3://acme/prod/in/ner/x", Err(ErrorKind::Invalid)),
             ("s3://acme/prod/hot/x", Err(ErrorKind::Invalid)),
             ("s3://part/prod/x", Err(ErrorKind::Invalid)),
             ("s3://part/x", Err(ErrorKind::Invalid)),

@@ -5,7 +5,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use larder_client::MountRecord;
-use larder_core::{MountName, MountPoint, SnapshotName, StoreKind};
+use larder_core::{MountName, MountPoint, SnapshotName, StoreKind, path};
 
 const FILE: &str = "file://";
 const S3: &str = "s3://";
@@ -60,9 +60,9 @@ impl Spellings {
                 mount.snapshot_name().map(|it| format!("{}@{}", it.origin(), it.label()));
             for name in [mount.name.to_string()].into_iter().chain(snapshot) {
                 if let Some(key) = uri.strip_prefix(&root) {
-                    self.add_larder_path(&format!("{name}/{key}"), "");
+                    self.add_larder_path(&path::join(&name, key)[1..], "");
                 } else if let Some(directory) = root.strip_prefix(uri) {
-                    self.add_larder_path(&format!("{name}/"), directory);
+                    self.add_larder_path(&path::join(&name, "")[1..], directory);
                 }
             }
         }
@@ -125,8 +125,11 @@ impl Spellings {
 
     /// Adds the spellings of `path`, which has the form `mount/key/`.
     fn add_larder_path(&mut self, path: &str, directory: &str) {
-        self.add(format!("/{path}"), directory);
-        self.add(format!("{S3}{path}"), directory);
+        // In a job for `/`, an anchored pattern and a full path are the same.
+        if !path.is_empty() {
+            self.add(format!("/{path}"), directory);
+            self.add(format!("{S3}{path}"), directory);
+        }
         for point in self.mount_points.clone() {
             let Some((point, path)) = text_of(&point).zip(point.relative_path(path)) else {
                 continue;

@@ -23,7 +23,7 @@ impl Pins {
     pub(super) fn check_room_for_rule(&self, rule: &RuleReport) -> Result<()> {
         let earlier = self.all().into_iter().find(|it| it.is_rule && it.path == rule.path);
         let more = rule.pin_bytes.unwrap_or(0).saturating_sub(earlier.map_or(0, |it| it.bytes));
-        let path = rule.path.parse().ok().or_else(|| self.any_directory());
+        let path = self.filesystem.resolve(&rule.path).ok().or_else(|| self.any_directory());
         match path.and_then(|it| self.room(&it, &[], false)) {
             Some((room, limit)) if more > room => Err(Error::invalid(format!(
                 "rule {}: a further pin of {} does not fit in {limit}, {}; pin less, or release \

@@ -222,9 +222,9 @@ impl Pins {
     pub(crate) async fn set_rule(&self, path: &str, rule: Option<&RuleReport>) -> Result<()> {
         let overlaps = |pin: &Pin| {
             pin.is_held()
-                && path
-                    .parse()
-                    .map_or(true, |it| is_within(&pin.directory, &it) || pin.directory.covers(&it))
+                && path.parse().map_or(true, |it| {
+                    is_within(&pin.directory, &it) || is_within(&it, &pin.directory)
+                })
         };
         match rule {
             Some(rule) if !rule.cache && self.pins().values().any(overlaps) => {
@@ -467,5 +467,6 @@ fn key_of(name: &str) -> String {
 
 /// Returns whether `pinned` is `directory` or below it, with or without a final slash.
 pub(crate) fn is_within(pinned: &Path, directory: &Path) -> bool {
-    directory.covers(pinned) || directory.to_string() == format!("{pinned}/")
+    let directory = directory.to_string();
+    pinned.is_within(&directory) || directory == format!("{pinned}/")
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
-use larder_core::{Error, MountPoint, Path, Result};
+use larder_core::{Error, MountPoint, Result};
 use larder_protocol::wire::job::Job;
 use larder_snapshots::Snapshots;
 use larder_ufs::mount::StoreContext;
@@ -50,7 +50,10 @@ impl JobContext {
     pub(crate) fn check_writable(&self, location: &str) -> Result<()> {
         match is_local(location) {
             true => Ok(()),
-            false => self.filesystem.authorizer().check_writable(&location.parse::<Path>()?.mount),
+            false => self
+                .filesystem
+                .authorizer()
+                .check_writable(&self.filesystem.resolve(location)?.mount),
         }
     }
 }

@@ -34,6 +34,9 @@ pub struct JobOptions {
     /// Count what would change, without changing anything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_dry_run: bool,
+    /// Leave out the mounts inside the job's directory. Without it, a job that has one is refused.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_inner_mounts: bool,
     /// The daily time window in which new files are started, in each node's local time:
     /// `22:00-06:00`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -7,6 +7,7 @@
 //! never extends a permission.
 
 mod access_control;
+mod listings;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -22,6 +23,7 @@ use crate::{
 };
 pub(crate) use access_control::UserKeys;
 pub use access_control::{AccessControl, DefaultKeys};
+use listings::{in_bucket, is_path};
 
 /// A named key with its parsed policy and its rate limiters.
 #[derive(Debug)]
@@ -188,6 +190,11 @@ impl Identity {
                 statement: Some("the place of snapshots".into()),
             };
         }
+        if is_path(request.mount) && matches!(request.scope, Scope::Listing(..)) {
+            let authorize = |it: &AccessRequest<'_>| self.authorize(it, context, store_decides);
+            let decision = self.as_listing_of_bucket(request, authorize);
+            return decision.unwrap_or_else(|| self.authorize_listing_of_root());
+        }
         let mut further =
             self.further.iter().map(|it| it.authorize(request, context, store_decides));
         if let Some(denial) = further.find(|it| !it.allowed) {
@@ -235,17 +242,30 @@ impl Identity {
     /// Returns whether the identity may access anything below `directory`, which is empty or ends
     /// with `/`.
     pub fn has_access_below(&self, mount: &str, directory: &str, context: &RequestContext) -> bool {
-        let is_known = self.key.is_some() || matches!(self.auth_method, AuthMethod::Owner);
+        if is_path(mount) {
+            return match in_bucket(self.origin(mount), directory) {
+                Some((bucket, directory)) => self.has_access_below(bucket, &directory, context),
+                None => self.is_in_force(),
+            };
+        }
         let (mount, environment) = self.environment(mount, context);
-        is_known
-            && self.further.iter().all(|it| it.key.is_some())
-            && !self.has_lapsed(environment.now)
+        self.is_in_force()
             && self.policies().all(|it| it.has_access_below(mount, directory, environment))
+    }
+
+    /// Returns whether the identity's keys exist, and may be used now.
+    fn is_in_force(&self) -> bool {
+        (self.key.is_some() || matches!(self.auth_method, AuthMethod::Owner))
+            && self.further.iter().all(|it| it.key.is_some())
+            && !(self.timed_assumer.is_some() && self.has_lapsed(self.clock.now()))
     }
 
     /// Returns whether an authorized listing could contain names that must be hidden from this
     /// identity.
     pub fn hides_some(&self, listing: &AccessRequest<'_>) -> bool {
+        if is_path(listing.mount) {
+            return self.as_listing_of_bucket(listing, |it| self.hides_some(it)).unwrap_or(true);
+        }
         let request = &AccessRequest { mount: self.origin(listing.mount), ..*listing };
         let mut hidden = self.policies().flat_map(|it| it.hidden(request, Some(listing.mount)));
         hidden.any(|it| it.matches_some_from(listing.scope.key()))
@@ -253,9 +273,11 @@ impl Identity {
 
     /// Returns whether `name` must be hidden from this identity in `listing`.
     pub fn hides(&self, listing: &AccessRequest<'_>, name: &str, context: &RequestContext) -> bool {
+        if is_path(listing.mount) {
+            return self.hides_by_path(listing, name, context);
+        }
         let (mount, environment) = self.environment(listing.mount, context);
-        let delimiter =
-            if let Scope::Listing(_, delimiter) = listing.scope { delimiter } else { None };
+        let delimiter = listing.scope.delimiter();
         let request =
             &AccessRequest { mount, scope: Scope::Listing(Some(name), delimiter), ..*listing };
         self.policies().any(|it| {

@@ -24,7 +24,7 @@ use std::{
 
 pub use keys::{KeyChange, KeyChangeResult, KeyOperation, KeyReport};
 use larder_async_trait::async_trait;
-use larder_core::{Clock, Path, Result};
+use larder_core::{Clock, Result};
 use larder_replication::{
     Entry, Fingerprints, Record, Replica, ReplicatedMap, Replicator, decode_entries,
 };
@@ -50,7 +50,7 @@ pub type CacheQuotas = BTreeMap<String, (u64, bool)>;
 #[async_trait]
 pub trait PurgeTarget: Debug + Send + Sync {
     /// Durably removes a file and everything below it, so that a crash can't restore it.
-    async fn purge(&self, path: &Path) -> Result<PurgeResult>;
+    async fn purge(&self, path: &str) -> Result<PurgeResult>;
 
     /// Finishes all preceding purges with a single cleanup pass, whose cost is proportional to the
     /// cache size. Returns a message for each location that may still hold purged data.

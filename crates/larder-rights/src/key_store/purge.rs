@@ -152,7 +152,7 @@ impl ReplicatedKeyStore {
             .ok_or_else(|| Error::unavailable("the node is still starting"))?;
         let mut done = Vec::new();
         for (path, id) in pending {
-            done.push((target.purge(&path.parse()?).await?, path, id));
+            done.push((target.purge(&path).await?, path, id));
         }
         let remaining = target.finish_purges().await;
         let mut completed: BTreeMap<String, u64> = self.map.local(PURGED);

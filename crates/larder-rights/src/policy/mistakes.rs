@@ -298,8 +298,10 @@ fn matching<'a>(pattern: &str, actions: impl IntoIterator<Item = &'a str>) -> Ve
     actions.into_iter().filter(|name| pattern.matches_any_case(name)).collect()
 }
 
+/// Below a mount at `/`, any bucket may exist.
 fn matches_mount(pattern: &Pattern, mount: &str) -> bool {
-    pattern.matches(mount) || pattern.matches_some_from(&format!("{mount}/"))
+    let bucket = mount.trim_start_matches('/').split('/').next().unwrap_or_default();
+    mount == "/" || pattern.matches(bucket) || pattern.matches_some_from(&format!("{bucket}/"))
 }
 
 fn has_variable_mount(arn: &str) -> bool {

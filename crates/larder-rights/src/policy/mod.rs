@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 pub use admission::UnknownMounts;
 use condition::PolicyCondition;
-use larder_core::UnixMillis;
+use larder_core::{UnixMillis, path};
 pub(crate) use pattern::Pattern;
 
 use crate::RequestContext;
@@ -129,6 +129,10 @@ impl<'a> Scope<'a> {
             Self::File(key) | Self::Prefix(key) | Self::Listing(Some(key), _) => key,
         }
     }
+
+    pub(crate) fn delimiter(self) -> Option<&'a str> {
+        if let Self::Listing(_, delimiter) = self { delimiter } else { None }
+    }
 }
 
 impl Policy {
@@ -223,9 +227,10 @@ fn has_dots(scope: Scope<'_>) -> bool {
 impl ResourceNames {
     fn new(request: &AccessRequest<'_>, snapshot: Option<&str>) -> Self {
         let spellings = |mount: &str| match request.scope {
-            Scope::Mount | Scope::Listing(..) => (mount.to_owned(), None),
+            Scope::Mount | Scope::Listing(..) => (mount.trim_start_matches('/').to_owned(), None),
             Scope::File(key) | Scope::Prefix(key) => {
-                let sent = [mount, "/", key].concat();
+                let mut sent = path::join(mount, key);
+                sent.remove(0);
                 let normalized = normalized(&sent);
                 (sent, normalized)
             }

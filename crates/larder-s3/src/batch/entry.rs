@@ -63,10 +63,15 @@ pub(super) struct EntryRecord {
 impl Batch {
     /// Authorizes an entry and reads its first bytes.
     pub(super) async fn start(self: Arc<Self>, entry: Entry) -> StartedEntry {
-        let path = entry.path();
+        let (bucket, key) = entry.parts();
+        let discovered = match self.state.filesystem.nested_mount_points() {
+            Some(_) => Box::pin(self.state.discover(bucket, key)).await,
+            None => Ok(()),
+        };
+        let path = discovered.map_err(ErrorReply::from).and_then(|()| entry.path(&self.state));
         let log = self.caller.entry.as_ref().map(|request| {
-            let (mount, key) = entry.parts();
-            let bucket = path.as_ref().map_or(mount, |path| path.mount.as_str());
+            let found = path.as_ref().map(|path| (path.mount.as_str(), path.key.as_str()));
+            let (bucket, key) = found.unwrap_or((bucket, key));
             Arc::new(request.for_item(LOG_NAME, bucket, key))
         });
         let caller = Caller { entry: log.clone(), ..self.caller.clone() };

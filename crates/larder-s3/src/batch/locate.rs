@@ -56,7 +56,8 @@ pub(super) fn owners(
         })
     };
     let files = entries.iter().map(|SizedFile { path, size }| {
-        let owners = path.parse().map(|path| state.filesystem.locate(caller, &path, *size));
+        let owners = super::request::path_of(state, path)
+            .map(|path| state.filesystem.locate(caller, &path, *size));
         owners.unwrap_or_default().into_iter().map(|it| [index_of(it)]).collect::<Vec<_>>()
     });
     let files: Vec<_> = files.collect();

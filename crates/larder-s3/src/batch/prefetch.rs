@@ -41,7 +41,7 @@ pub(super) async fn announce(
     let mut positions = Vec::new();
     let mut dropped: Vec<(usize, Cow<'static, str>)> = Vec::new();
     for (index, entry) in requested.into_iter().enumerate() {
-        match (entry.path(), entry.span) {
+        match (entry.path(state), entry.span) {
             (Ok(path), Some(span)) => {
                 entries.push((path, span));
                 positions.push(index);

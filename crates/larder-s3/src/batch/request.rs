@@ -21,6 +21,7 @@ use crate::{
     error::ErrorReply,
     object,
     state::{Reply, S3State},
+    target::ROOT_BUCKET,
     write,
 };
 
@@ -162,16 +163,27 @@ impl Entry {
     }
 
     /// Validates the path.
-    pub(crate) fn path(&self) -> Result<Path, ErrorReply> {
-        let (mount, key) = self.parts();
-        let mount = MountName::from_user_input(mount);
-        let mount = mount.map_err(|_| ErrorReply::invalid_bucket_name(self.parts().0))?;
-        if key.is_empty() {
+    pub(crate) fn path(&self, state: &S3State) -> Result<Path, ErrorReply> {
+        let path = path_of(state, self.name())?;
+        if path.key.is_root() {
             let message = "The path names a mount and not a file; use /MOUNT/KEY";
             return Err(ErrorReply::bad_request("InvalidArgument", message));
         }
-        Ok(Path::new(mount, object::key_of(key)?))
+        Ok(path)
     }
+}
+
+/// Resolves a path of the namespace, or a key after the name of the bucket that is `/`.
+pub(super) fn path_of(state: &S3State, text: &str) -> Result<Path, ErrorReply> {
+    let text = text.strip_prefix('/').unwrap_or(text);
+    let (first, key) = text.split_once('/').unwrap_or((text, ""));
+    let key = object::key_of(key)?;
+    let path = match state.filesystem.nested_mount_points() {
+        Some(_) if first == ROOT_BUCKET => return state.path_of(first, key.as_str()),
+        Some(points) => points.resolve(text),
+        None => MountName::from_user_input(first).map(|mount| Path::new(mount, key)),
+    };
+    path.map_err(|_| ErrorReply::invalid_bucket_name(first))
 }
 
 impl<'de> Deserialize<'de> for Entry {

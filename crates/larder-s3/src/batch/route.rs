@@ -58,6 +58,6 @@ pub(crate) async fn handle(
             Ok(prefetch::announce(state, &caller, request::parse(&body)?).await)
         }
         Some(Operation::BatchLocate) => locate::owners(state, &caller, request::parse(&body)?),
-        _ => info::describe(state, &headers, &body),
+        _ => info::describe(state, &caller, &headers, &body),
     }
 }

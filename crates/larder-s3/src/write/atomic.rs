@@ -20,7 +20,7 @@ pub(super) async fn check_supported(
     record: &MountRecord,
     headers: &HeaderMap,
 ) -> Result<(), ErrorReply> {
-    let key = call.address.key();
+    let key = call.key();
     let has = |name: &str, value: &str| headers.get(name).is_some_and(|it| it == value);
     // Two writers never race for a generated name.
     if !has(ATOMIC, "required") || !has("if-none-match", "*") || is_generated_name(key) {

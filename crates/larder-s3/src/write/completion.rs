@@ -38,6 +38,7 @@ use super::{
     upload::{self, BodyError},
 };
 use crate::{
+    address::Address,
     error::ErrorReply,
     list::xml_reply,
     state::{Reply, S3State},
@@ -82,13 +83,13 @@ impl Completion {
         self,
         uploads: &Arc<Uploads>,
         found: UploadState,
+        address: Address,
     ) -> Result<Reply, ErrorReply> {
         let state = Arc::clone(&self.state);
-        let path = self.path.clone();
         let upload = match found {
             UploadState::Open(upload) => upload,
             UploadState::Completed(it) => {
-                return Ok(xml_reply(completed_reply(&path, &self.replay(it)?)));
+                return Ok(xml_reply(completed_reply(&address, &self.replay(it)?)));
             }
         };
         let (guard, validated) = oneshot::channel();
@@ -101,8 +102,8 @@ impl Completion {
         let mut outcome = task.map(move |joined| joined.map_err(abandoned).flatten()).boxed();
         let _ = timeout(VALIDATION_WAIT_MAX, validated).await;
         match timeout(KEEP_ALIVE_INTERVAL, &mut outcome).await {
-            Ok(version) => Ok(xml_reply(completed_reply(&path, &version?))),
-            Err(_) => Ok(keep_alive_reply(state, path, outcome)),
+            Ok(version) => Ok(xml_reply(completed_reply(&address, &version?))),
+            Err(_) => Ok(keep_alive_reply(state, address, outcome)),
         }
     }
 
@@ -194,17 +195,17 @@ impl Completion {
 
 /// Builds a 200 reply that streams whitespace until the outcome is known, and then the result or
 /// error document.
-fn keep_alive_reply(state: Arc<S3State>, path: Path, outcome: PendingOutcome) -> Reply {
+fn keep_alive_reply(state: Arc<S3State>, address: Address, outcome: PendingOutcome) -> Reply {
     // The XML declaration must not follow whitespace, so it is sent first, separately from this
     // document.
     let document = outcome.map(move |outcome| match outcome {
-        Ok(version) => completed_reply(&path, &version).split_off(DECLARATION.len()),
+        Ok(version) => completed_reply(&address, &version).split_off(DECLARATION.len()),
         Err(refusal) => {
-            let refusal = state.redacted(&refusal, &[path.mount.as_str()]);
+            let refusal = state.redacted(&refusal, &[address.bucket()]);
             let mut document = XmlWriter::fragment("Error");
             document.text("Code", &refusal.code);
             document.text("Message", &refusal.message);
-            document.text("Resource", &path.to_string());
+            document.text("Resource", &format!("/{}/{}", address.bucket(), address.key()));
             document.finish("Error")
         }
     });

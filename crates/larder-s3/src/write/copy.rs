@@ -10,7 +10,7 @@ use larder_client::{
     write::{ByteStream, CopyRequest},
 };
 use larder_core::{
-    Attribute, Attributes, ByteRange, FileStatus, Key, MemoryBudget, MemoryLease, Path, RangeSpec,
+    Attribute, Attributes, ByteRange, FileStatus, MemoryBudget, MemoryLease, Path, RangeSpec,
     attribute::Lookups,
 };
 use larder_xml::XmlWriter;
@@ -257,9 +257,10 @@ pub(super) fn source_path(state: &S3State, headers: &HeaderMap) -> Result<Path, 
             "Access points are not supported as a copy source",
         ));
     };
-    let key = Key::new(&key)?;
+    let path = crate::source::source_path(state, &bucket, &key)?;
+    state.mount_of(path.mount.as_str())?;
     let version = version_id.as_deref().filter(|id| !id.is_empty());
-    versioned_path(state, Path::new(state.mount_of(&bucket)?, key), version)
+    versioned_path(state, path, version)
 }
 
 pub(super) fn range(headers: &HeaderMap) -> Result<Option<ByteRange>, ErrorReply> {

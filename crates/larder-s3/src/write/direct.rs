@@ -48,7 +48,7 @@ pub(super) async fn handle(
     request: S3Request<Body>,
 ) -> Result<Reply, ErrorReply> {
     let CheckedHead { caller, call, operation } = head;
-    let key = || Key::new(call.address.key()).map_err(|error| ErrorReply::from_error(&error));
+    let key = || Key::new(call.key()).map_err(|error| ErrorReply::from_error(&error));
     let path = || key().map(|key| Path::new(record.name.clone(), key));
     let headers = request.headers.iter().map(|(name, value)| (name.to_string(), value.as_bytes()));
     let query =

@@ -63,6 +63,7 @@ impl S3 for FormUploads {
             operation: Some(operation),
             client,
             form_token,
+            target: Default::default(),
         };
         let raw = request.extensions.get::<RawFields>().and_then(|fields| fields.0.get());
         let Some(raw) = raw.filter(|it| !it.is_empty()) else {

@@ -30,9 +30,9 @@ use crate::{
     error::ErrorReply,
     headers::HeaderSink,
     operation::Operation,
-    query::Query,
     source::COPY_SOURCE,
     state::{CheckedRequest, Reply, S3Call, S3State},
+    target::KeyMapping,
 };
 
 /// Parameters whose value is a key or a key prefix.
@@ -53,7 +53,7 @@ pub(super) async fn handle(
     let Some(mapping) = NameMapping::for_mount(&record, base_url(state, &request.headers)) else {
         return direct::handle(state, head, record, request).await;
     };
-    let key = call.address.key();
+    let key = call.key();
     if key.len() > KEY_LENGTH_MAX {
         let message = format!("The key is longer than {KEY_LENGTH_MAX} bytes");
         return Err(ErrorReply::bad_request("KeyTooLongError", message));
@@ -109,8 +109,8 @@ pub(super) async fn send(
 ) -> Result<Reply, ErrorReply> {
     let CheckedHead { caller, call, operation } = head;
     let ForwardBody { length, body, trailer, effect } = sent;
-    let key = call.address.key();
-    let query = parameters(operation, &call.query, &mapping);
+    let key = call.key();
+    let query = parameters(operation, call, &mapping);
     let bucket = ListedBucket { state, caller, mount: state.mount_of(&mapping.mount)? };
     let may_list_other_buckets = operation == Operation::ListMultipartUploads
         && mapping.endpoint.is_some()
@@ -141,17 +141,21 @@ fn view(
     CheckedHead { caller, call, operation }: CheckedHead<'_>,
     base: String,
 ) -> ClientView {
-    let mount = call.address.bucket();
+    let record = MountName::new(call.mount()).and_then(|it| state.filesystem.mount(&it)).ok();
+    let KeyMapping { in_bucket, in_mount } = call.keys();
+    let stored = record.as_ref().and_then(|it| it.bucket.as_ref()).map_or("", |it| &it.prefix);
     let parameter = |name| {
         let value = call.query.get(name).filter(|_| allow_list::stays_in_query(operation, name));
         value.unwrap_or_default().to_owned()
     };
     ClientView {
-        mount: mount.to_owned(),
-        record: MountName::new(mount).and_then(|it| state.filesystem.mount(&it)).ok(),
+        mount: call.address.bucket().to_owned(),
+        prefix: [stored, &in_mount].concat(),
+        record,
         operation,
         key: call.address.key().to_owned(),
-        listed: parameter("prefix"),
+        listed: parameter("prefix").strip_prefix(&in_bucket).unwrap_or_default().to_owned(),
+        directory: in_bucket,
         delimiter: parameter("delimiter"),
         base,
         names_annotation: call.query.has("annotationName"),
@@ -322,7 +326,7 @@ pub(super) fn part_number(call: &S3Call) -> u32 {
 }
 
 pub(super) fn key(call: &S3Call) -> Result<Key, ErrorReply> {
-    Key::new(call.address.key()).map_err(|error| ErrorReply::from_error(&error))
+    Key::new(call.key()).map_err(|error| ErrorReply::from_error(&error))
 }
 
 pub(super) fn upload_id(call: &S3Call) -> String {
@@ -348,19 +352,20 @@ pub(super) fn malformed() -> ErrorReply {
 }
 
 /// Returns the query parameters to forward, with keys mapped to the store's names.
-fn parameters(operation: Operation, query: &Query, mapping: &NameMapping) -> Vec<(String, String)> {
-    let forwarded = query.iter().filter(|(name, _)| allow_list::stays_in_query(operation, name));
+fn parameters(operation: Operation, call: &S3Call, mapping: &NameMapping) -> Vec<(String, String)> {
+    let keys = call.keys();
+    let to_store = |key: &str| mapping.to_store(&keys.to_mount(key));
+    let forwarded =
+        call.query.iter().filter(|(name, _)| allow_list::stays_in_query(operation, name));
     let forwarded = forwarded.map(|(name, value)| {
         let is_key = KEY_PARAMETERS.contains(&name.as_str());
-        (name.clone(), if is_key { mapping.to_store(value) } else { value.clone() })
+        (name.clone(), if is_key { to_store(value) } else { value.clone() })
     });
     let mut forwarded: Vec<(String, String)> = forwarded.collect();
     let is_listing = forwarded.iter().any(|(name, _)| name == "uploads" || name == "versions");
-    if is_listing
-        && !mapping.prefix.is_empty()
-        && !forwarded.iter().any(|(name, _)| name == "prefix")
+    if is_listing && !to_store("").is_empty() && !forwarded.iter().any(|(name, _)| name == "prefix")
     {
-        forwarded.push(("prefix".to_owned(), mapping.prefix.clone()));
+        forwarded.push(("prefix".to_owned(), to_store("")));
     }
     forwarded
 }

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     error::ErrorReply,
     operation::Operation,
-    source::{COPY_SOURCE, copy_source, invalid_source},
+    source::{COPY_SOURCE, copy_source, invalid_source, source_path},
     state::{Reply, S3Call, S3State},
 };
 
@@ -150,14 +150,15 @@ fn map_copy_source(
     let CopySource::Bucket { bucket, key, version_id } = source else {
         return Err(invalid_source());
     };
-    let mount = state.mount_of(&bucket)?;
+    let Path { mount, key } = source_path(state, &bucket, &key)?;
+    let (mount, key) = (state.mount_of(mount.as_str())?, key.as_str());
     let record = state.filesystem.mount(&mount)?;
     let source = NameMapping::for_mount(&record, String::new())
         .filter(|source| source.endpoint == target.endpoint);
     // Avoid a server-side copy if the key contains `?versionId=`. Ceph decodes the source before
     // splitting off the version, so it would copy the wrong key.
     let Some(source) = source.filter(|_| !key.contains("?versionId=")) else { return Ok(None) };
-    let name = percent_encoding::utf8_percent_encode(&source.to_store(&key), PATH).to_string();
+    let name = percent_encoding::utf8_percent_encode(&source.to_store(key), PATH).to_string();
     let version = version_id
         .map(|id| format!("?versionId={}", percent_encoding::utf8_percent_encode(&id, PATH)))
         .unwrap_or_default();

@@ -42,11 +42,12 @@ use larder_client::{Grant, MountRecord, rights::RequestTags};
 use s3s::{Body, S3Request, dto::Tagging};
 
 use crate::{
-    allow_list, authorization, client,
+    allow_list, authorization, client, directories,
     error::ErrorReply,
     operation::Operation,
     source::COPY_SOURCE,
     state::{Reply, S3Call, S3State},
+    target::Target,
 };
 
 /// Headers that give the length of a request body.
@@ -86,26 +87,43 @@ pub(crate) async fn handle(
         return Err(ErrorReply::not_implemented(message));
     }
     allow_list::prepare(operation, &call.query, &mut request.headers)?;
-    if matches!(operation, Operation::CreateBucket | Operation::DeleteBucket) {
-        return forward::bucket(state, CheckedHead { caller, call, operation }, request).await;
+    let head = CheckedHead { caller, call, operation };
+    let bucket = call.address.bucket();
+    match operation {
+        Operation::CreateBucket | Operation::DeleteBucket if state.is_directory_bucket(bucket) => {
+            return Box::pin(state.change_directory_bucket(caller, operation, bucket)).await;
+        }
+        Operation::CreateBucket | Operation::DeleteBucket => {
+            return forward::bucket(state, head, request).await;
+        }
+        Operation::DeleteObjects if call.target.get().is_some() => {
+            return Box::pin(delete_objects::in_each_mount(state, head, request)).await;
+        }
+        Operation::ListObjectVersions | Operation::ListMultipartUploads => {
+            check_in_one_mount(state, call)?;
+        }
+        _ if call.is_for_mount_point() => {
+            let length = LENGTHS.iter().rev().find_map(|name| request.headers.get(*name));
+            return directories::mount_point(operation, length.is_none_or(|it| it != "0"));
+        }
+        _ => {}
     }
     let record = target_mount(state, call, operation)?;
     if matches!(operation, Operation::Resource(_))
         && operation.is_write()
         && call.address.key().is_empty()
     {
-        check_may_change_setting(&record, &request)?;
+        check_may_change_setting(&record, call, &request)?;
     }
     let has_length = LENGTHS.iter().any(|name| request.headers.contains_key(*name));
     if matches!(operation, Operation::PutObject | Operation::UploadPart) && !has_length {
         let message = "You must provide the Content-Length HTTP header.";
         return Err(ErrorReply::new(StatusCode::LENGTH_REQUIRED, "MissingContentLength", message));
     }
-    let head = CheckedHead { caller, call, operation };
     if operation == Operation::DeleteObjects && state.filesystem.identity(caller).is_some() {
         return delete_objects::handle(state, head, record, request).await;
     }
-    let claim = conditional::claim(state, operation, &record, call.address.key(), &request.headers);
+    let claim = conditional::claim(state, operation, &record, call.key(), &request.headers);
     let Some(claim) = Box::pin(claim).await? else {
         return forward::handle(state, head, record, request).await;
     };
@@ -137,8 +155,14 @@ async fn tags_in_body(request: &mut S3Request<Body>) -> Result<RequestTags, Erro
 /// its objects.
 fn check_may_change_setting<T>(
     record: &MountRecord,
+    call: &S3Call,
     request: &S3Request<T>,
 ) -> Result<(), ErrorReply> {
+    if record.name.is_root() {
+        let bucket = call.address.bucket();
+        let message = format!("The bucket '{bucket}' is a directory; change settings at the store");
+        return Err(ErrorReply::denied(message));
+    }
     if request.credentials.is_none() {
         return Err(ErrorReply::denied("A request that changes a bucket setting must be signed"));
     }
@@ -150,6 +174,19 @@ fn check_may_change_setting<T>(
         )));
     }
     Ok(())
+}
+
+/// Rejects a listing that only a store can give, if it spans several mounts.
+fn check_in_one_mount(state: &S3State, call: &S3Call) -> Result<(), ErrorReply> {
+    let Some(Target { mount, keys, .. }) = call.target.get() else { return Ok(()) };
+    let prefix = mount.join(&keys.to_mount(call.query.get("prefix").unwrap_or_default()));
+    match state.filesystem.mount_points().below(&prefix).first() {
+        Some(inner) => Err(ErrorReply::not_implemented(format!(
+            "This listing can't span mounts, and {} is one; send a prefix within one mount",
+            inner.directory()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Rejects unsigned writes from browsers. Browsers send simple cross-origin requests without a
@@ -170,7 +207,7 @@ pub(crate) fn target_mount(
     call: &S3Call,
     operation: Operation,
 ) -> Result<MountRecord, ErrorReply> {
-    let mount = state.mount_of(call.address.bucket())?;
+    let mount = state.mount_of(call.mount())?;
     let record = state.filesystem.mount(&mount)?;
     if operation.is_write() {
         record.check_writable().map_err(|error| ErrorReply::denied(error.to_string()))?;

@@ -31,6 +31,7 @@ use super::{
     upload_listing::{list_parts, list_uploads},
 };
 use crate::{
+    address::Address,
     error::ErrorReply,
     list::xml_reply,
     operation::Operation,
@@ -54,17 +55,18 @@ pub(super) async fn handle(
         )
     })?;
     if operation == Operation::ListMultipartUploads {
-        return list_uploads(uploads, record, &call.query).await;
+        return list_uploads(uploads, record, call).await;
     }
-    let key = Key::new(call.address.key())?;
+    let key = Key::new(call.key())?;
     let path = Path::new(record.name.clone(), key);
     if operation == Operation::CreateMultipartUpload {
-        return create(uploads, record, &path, &attributes_of(&request.headers)).await;
+        return create(uploads, record, &path, call, &attributes_of(&request.headers)).await;
     }
     let id = call.query.get("uploadId").unwrap_or_default();
     let found = uploads.locate(record, id, &path).await.map_err(upload_error)?;
     if operation == Operation::CompleteMultipartUpload {
-        return Completion::parse(state, caller, path, request).await?.answer(uploads, found).await;
+        let completion = Completion::parse(state, caller, path, request).await?;
+        return completion.answer(uploads, found, call.address.clone()).await;
     }
     let UploadState::Open(upload) = found else {
         return Err(no_such_upload("The upload has been completed."));
@@ -89,7 +91,7 @@ pub(super) async fn handle(
             let etag = stage_part(&upload, part_number(call)?, length, body).await?;
             Ok(copy_part_reply(state, &format!("\"{etag}\"")))
         }
-        Operation::ListParts => list_parts(&upload, &path, &call.query).await,
+        Operation::ListParts => list_parts(&upload, &call.address, &call.query).await,
         _ => {
             uploads.abort(upload).await.map_err(upload_error)?;
             Ok(empty_reply(StatusCode::NO_CONTENT))
@@ -113,13 +115,14 @@ async fn create(
     uploads: &Uploads,
     record: &MountRecord,
     path: &Path,
+    call: &S3Call,
     attributes: &Attributes,
 ) -> Result<Reply, ErrorReply> {
     let id = uploads.begin(path, &record.location_id(), attributes).await;
     let id = id.map_err(|error| log_and_convert(&error))?;
     let mut document = XmlWriter::new("InitiateMultipartUploadResult");
-    document.text("Bucket", path.mount.as_str());
-    document.text("Key", path.key.as_str());
+    document.text("Bucket", call.address.bucket());
+    document.text("Key", call.address.key());
     document.text("UploadId", &id);
     Ok(xml_reply(document.finish("InitiateMultipartUploadResult")))
 }
@@ -164,10 +167,10 @@ fn verified_checksum(
     Some((name.parse().ok().filter(is_supported)?, value()?.parse().ok()?))
 }
 
-pub(super) fn completed_reply(path: &Path, version: &Version) -> String {
+pub(super) fn completed_reply(address: &Address, version: &Version) -> String {
     let mut document = XmlWriter::new("CompleteMultipartUploadResult");
-    document.text("Bucket", path.mount.as_str());
-    document.text("Key", path.key.as_str());
+    document.text("Bucket", address.bucket());
+    document.text("Key", address.key());
     document.text("ETag", &version.to_etag());
     document.finish("CompleteMultipartUploadResult")
 }

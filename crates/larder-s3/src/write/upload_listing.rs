@@ -2,16 +2,17 @@
 //! ListParts and ListMultipartUploads for stores that are not S3.
 
 use larder_client::MountRecord;
-use larder_core::{Path, Result};
+use larder_core::Result;
 use larder_multipart::{ListedUpload, UPLOADS_PAGE_MAX, UploadHandle, UploadQuery, Uploads};
 use larder_xml::XmlWriter;
 
 use super::multipart::{log_and_convert, upload_error};
 use crate::{
+    address::Address,
     error::ErrorReply,
     list::{Encoding, format_timestamp, xml_reply},
     query::Query,
-    state::Reply,
+    state::{Reply, S3Call},
 };
 
 /// Parts in one page at most, as in S3.
@@ -25,7 +26,7 @@ enum UploadListEntry {
 
 pub(super) async fn list_parts(
     upload: &UploadHandle,
-    path: &Path,
+    address: &Address,
     query: &Query,
 ) -> Result<Reply, ErrorReply> {
     let limit = integer(query, "max-parts")?.unwrap_or(PARTS_PAGE_MAX).min(PARTS_PAGE_MAX);
@@ -38,8 +39,8 @@ pub(super) async fn list_parts(
     let is_truncated = limit > 0 && page.len() > limit;
     page.truncate(limit);
     let mut document = XmlWriter::new("ListPartsResult");
-    document.text("Bucket", path.mount.as_str());
-    document.text("Key", path.key.as_str());
+    document.text("Bucket", address.bucket());
+    document.text("Key", address.key());
     document.text("UploadId", query.get("uploadId").unwrap_or_default());
     document.value("PartNumberMarker", marker);
     if let Some(last) = page.last() {
@@ -63,13 +64,17 @@ pub(super) async fn list_parts(
 pub(super) async fn list_uploads(
     uploads: &Uploads,
     record: &MountRecord,
-    query: &Query,
+    call: &S3Call,
 ) -> Result<Reply, ErrorReply> {
+    let (query, keys) = (&call.query, call.keys());
+    let prefix = query.get("prefix").unwrap_or_default();
+    let marker = query.get("key-marker").unwrap_or_default();
     let encoding = Encoding::of(query)?;
+    let shown = |key: &str| encoding.apply(&keys.to_bucket(key)).into_owned();
     let delimiter = query.get_non_empty("delimiter");
     let selection = UploadQuery {
-        prefix: query.get("prefix").unwrap_or_default().to_owned(),
-        after_key: query.get("key-marker").unwrap_or_default().to_owned(),
+        prefix: keys.to_mount(prefix),
+        after_key: keys.to_mount(marker),
         after_id: query.get_non_empty("upload-id-marker").map(str::to_owned),
         limit: integer(query, "max-uploads")?.unwrap_or(UPLOADS_PAGE_MAX).min(UPLOADS_PAGE_MAX),
     };
@@ -79,10 +84,10 @@ pub(super) async fn list_uploads(
     page.truncate(selection.limit);
     let next = page.last().filter(|_| has_more);
     let mut document = XmlWriter::new("ListMultipartUploadsResult");
-    document.text("Bucket", record.name.as_str());
-    document.text("KeyMarker", &encoding.apply(&selection.after_key));
+    document.text("Bucket", call.address.bucket());
+    document.text("KeyMarker", &encoding.apply(marker));
     document.text("UploadIdMarker", selection.after_id.as_deref().unwrap_or_default());
-    document.text("Prefix", &encoding.apply(&selection.prefix));
+    document.text("Prefix", &encoding.apply(prefix));
     if let Some(delimiter) = delimiter {
         document.text("Delimiter", &encoding.apply(delimiter));
     }
@@ -96,7 +101,7 @@ pub(super) async fn list_uploads(
             UploadListEntry::Upload(upload) => (&upload.key, upload.id.as_str()),
             UploadListEntry::CommonPrefix(prefix) => (prefix, ""),
         };
-        document.text("NextKeyMarker", &encoding.apply(key));
+        document.text("NextKeyMarker", &shown(key));
         document.text("NextUploadIdMarker", id);
     }
     // Put all uploads before all common prefixes, because some parsers need elements of the same
@@ -106,14 +111,14 @@ pub(super) async fn list_uploads(
         match entry {
             UploadListEntry::Upload(upload) => {
                 document.open("Upload");
-                document.text("Key", &encoding.apply(&upload.key));
+                document.text("Key", &shown(&upload.key));
                 document.text("UploadId", &upload.id);
                 document.text("Initiated", &format_timestamp(upload.begun));
                 document.close("Upload");
             }
             UploadListEntry::CommonPrefix(prefix) => {
                 document.open("CommonPrefixes");
-                document.text("Prefix", &encoding.apply(prefix));
+                document.text("Prefix", &shown(prefix));
                 document.close("CommonPrefixes");
             }
         }

@@ -36,13 +36,18 @@ const UNIFORM_SETTINGS: &str = "abac accelerate default-storage-class encryption
 
 /// Determines what one request may see of the store's reply.
 pub(super) struct ClientView {
+    /// The bucket, as the client named it.
     pub(super) mount: String,
+    /// What the store's names have in place of `directory`.
+    pub(super) prefix: String,
+    /// The mount's directory in the client's bucket.
+    pub(super) directory: String,
     /// `None` for a bucket that is being created.
     pub(super) record: Option<MountRecord>,
     pub(super) operation: Operation,
     /// The key of the request; empty for bucket operations.
     pub(super) key: String,
-    /// The `prefix` parameter of a listing, as the client sent it.
+    /// The `prefix` parameter of a listing, after `directory`.
     pub(super) listed: String,
     /// The `delimiter` parameter of a listing; empty if it has none.
     pub(super) delimiter: String,
@@ -58,7 +63,7 @@ impl ClientView {
     /// Returns whether the store's bucket or key names differ from the client's.
     pub(super) fn is_renamed(&self) -> bool {
         let bucket = self.record.as_ref().and_then(|it| it.bucket.as_ref());
-        bucket.is_some_and(|it| it.name != self.mount || !it.prefix.is_empty())
+        bucket.is_some_and(|it| it.name != self.mount || self.prefix != self.directory)
     }
 
     /// Returns whether anything about the bucket must be hidden from the caller.
@@ -66,16 +71,12 @@ impl ClientView {
         self.is_restricted || self.is_renamed()
     }
 
-    fn prefix(&self) -> &str {
-        self.record.as_ref().and_then(|it| it.bucket.as_ref()).map_or("", |it| &it.prefix)
-    }
-
     /// Rejects a read whose reply would reveal names outside the mount and cannot be rewritten.
     pub(super) fn check_is_visible(&self) -> Result<(), ErrorReply> {
         let is_hidden = match self.operation {
             // A torrent contains the store's name for the object and the address of its tracker.
             Operation::GetObjectTorrent => self.is_renamed(),
-            Operation::Resource(it) if self.key.is_empty() && !self.prefix().is_empty() => {
+            Operation::Resource(it) if self.key.is_empty() && !self.prefix.is_empty() => {
                 !in_list(UNIFORM_SETTINGS, it.parameter)
             }
             _ => false,
@@ -94,7 +95,11 @@ impl ClientView {
     /// Returns whether the store has listed the parts of another key's upload, as one would that
     /// finds an upload by its id alone.
     pub(super) fn lists_other_upload(&self, root: &Element) -> bool {
-        let expected = format!("{}{}", self.prefix(), self.key);
+        let expected = format!(
+            "{}{}",
+            self.prefix,
+            self.key.strip_prefix(&self.directory).unwrap_or_default()
+        );
         // Stores differ in how they put control characters into XML.
         let is_comparable = root.name == "ListPartsResult" && !expected.contains(char::is_control);
         let differs = |key: &str| key != expected && decode_name(key, true) != expected;
@@ -140,7 +145,7 @@ impl ClientView {
             return Some(self.error(StatusCode::INTERNAL_SERVER_ERROR, Some(root)));
         }
         let is_encoded = root.text("EncodingType") == Some("url");
-        let listed = format!("{}{}", self.prefix(), self.listed);
+        let listed = format!("{}{}", self.prefix, self.listed);
         let is_outside = |key: &str| strip_key_prefix(key, &listed, is_encoded).is_none();
         if let Some(next) =
             root.lossy_text("NextKeyMarker").filter(|it| !it.is_empty() && is_outside(it))
@@ -156,7 +161,7 @@ impl ClientView {
             let name = entry_name(it);
             // Skip the directory marker of the mount's root, whose key in the mount would be empty.
             let is_inside = |name| {
-                !is_outside(name) && strip_key_prefix(name, self.prefix(), is_encoded) != Some("")
+                !is_outside(name) && strip_key_prefix(name, &self.prefix, is_encoded) != Some("")
             };
             !in_list(ENTRIES, &it.name) || name.as_deref().is_some_and(is_inside)
         });
@@ -205,9 +210,12 @@ impl ClientView {
                 "Key" if !self.key.is_empty() => it.set_content(&self.key),
                 "Key" | "KeyMarker" | "NextKeyMarker" | "Prefix" => {
                     let key = it.content().into_owned();
-                    it.set_content(
-                        strip_key_prefix(&key, self.prefix(), is_encoded).unwrap_or_default(),
-                    );
+                    let rest = strip_key_prefix(&key, &self.prefix, is_encoded);
+                    // A marker that is not set stays so.
+                    let rest = rest.filter(|_| !key.is_empty() || it.name == "Prefix");
+                    let encoding = if is_encoded { Encoding::Url } else { Encoding::Raw };
+                    let name = rest.map(|rest| [&encoding.apply(&self.directory), rest].concat());
+                    it.set_content(name.unwrap_or_default());
                 }
                 "Message" => *it = self.message(code.as_deref().unwrap_or_default(), &it.content()),
                 "Initiator" | "Owner" => {

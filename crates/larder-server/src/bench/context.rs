@@ -38,7 +38,7 @@ pub(super) struct RunOptions {
 }
 
 impl RunOptions {
-    pub(super) fn parse(body: &BenchBody) -> Result<Self> {
+    pub(super) fn parse(body: &BenchBody, filesystem: &Filesystem) -> Result<Self> {
         let default = (cores() * DEFAULT_READERS_PER_CORE).clamp(DEFAULT_READERS_MIN, READERS_MAX);
         let readers = body.readers.map_or(default, |it| it as usize);
         if !(1..=READERS_MAX).contains(&readers) {
@@ -52,7 +52,7 @@ impl RunOptions {
             return Err(Error::invalid("--size is out of range; use 1MiB to 1TiB"));
         }
         Ok(Self {
-            path: body.path.parse()?,
+            path: filesystem.resolve(&body.path)?,
             time: Duration::from_millis(body.time_ms),
             size_bytes: body.size_bytes,
             readers,

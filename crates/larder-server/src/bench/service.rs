@@ -52,7 +52,7 @@ impl BenchService {
         caller: Caller,
         body: &BenchBody,
     ) -> Result<BoxStream<'static, BenchLine>> {
-        let options = RunOptions::parse(body)?;
+        let options = RunOptions::parse(body, &self.filesystem)?;
         let running = Arc::clone(&self.running).try_lock_owned().map_err(|_| {
             Error::already_exists("another `larder bench` is running on this node; wait for it")
         })?;

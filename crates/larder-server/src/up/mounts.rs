@@ -6,11 +6,14 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use larder_cluster::ClusterKey;
 use larder_control::{MountChangeBody, MountChangeResult, MountListing, MountOrigin};
-use larder_core::{MountName, Result};
+use larder_core::{Error, MountName, MountPoints, Result, path};
 use larder_http::MountControl;
-use larder_mounts::{Definition, InitialMounts, MountRegistry, NodeSettings, OwnLocations};
+use larder_mounts::{
+    Definition, InitialMounts, Mount, MountRegistry, MountSelector, NodeSettings, OwnLocations,
+};
 use larder_ufs::mount::StoreContext;
 use larder_worker::OpenedMount;
+use std::path::PathBuf;
 
 use crate::{
     config::{Config, ConfigSource, ConfigTable},
@@ -74,11 +77,33 @@ pub fn add_saved_mounts(effective: &mut EffectiveConfig) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a setting may refer to the mount `name`, although `config` does not define it:
-/// the node gets all its mounts at run time, or the cluster has ever had `name`.
-pub(super) fn may_exist(config: &Config, name: &MountName) -> bool {
-    config.mount.is_empty()
-        || state_of(config).is_ok_and(|state| larder_mounts::was_ever_added(&state, name))
+/// Returns the definition of the mount that has the absolute `path`, which a setting names. Returns
+/// `None` if the path only leads to mounts, or if its mount may come at run time: the node gets all
+/// its mounts then, or the cluster has ever had it.
+///
+/// Fails with `Invalid` if this node can't have the path.
+pub(super) fn mount_of<'a>(config: &'a Config, path: &str) -> Result<Option<&'a Mount>> {
+    let find = |name: MountSelector| config.mount.iter().find(|mount| mount.name == name);
+    let state = state_of(config).ok();
+    let directory = format!("{}/", path.trim_matches('/'));
+    for name in path::directories(&directory)
+        .filter_map(|it| MountName::from_user_input(&format!("/{it}")).ok())
+    {
+        let all_buckets = || find(MountSelector::AllBuckets).filter(|_| name.is_plain());
+        let defined = find(MountSelector::One(name.clone())).or_else(all_buckets);
+        let was_added = |state: &PathBuf| larder_mounts::was_ever_added(state, &name);
+        if defined.is_some() || state.as_ref().is_some_and(was_added) {
+            return Ok(defined);
+        }
+    }
+    let is_inside =
+        |it: &Mount| matches!(&it.name, MountSelector::One(name) if name.overlap(path).is_some());
+    if config.mount.is_empty() || config.mount.iter().any(is_inside) {
+        return Ok(None);
+    }
+    let name = MountPoints::default().resolve(path)?.mount;
+    let known = Vec::from_iter(config.mount.iter().map(|mount| mount.name.to_string()));
+    Err(Error::invalid(format!("there is no mount '{name}'; available: {}", known.join(", "))))
 }
 
 /// Opens the store of every configured mount.

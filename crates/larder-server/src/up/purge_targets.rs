@@ -13,7 +13,7 @@ use larder_client::{
     MountRecord, UploadScope,
     rights::key_store::{CacheQuotas, PurgeResult, PurgeTarget},
 };
-use larder_core::{Error, Key, MountName, Path, Result, unblock};
+use larder_core::{Error, Key, MountName, MountPoints, Path, Result, unblock};
 use larder_jobs::Jobs;
 use larder_mounts::UnfinishedWork;
 use larder_overview::StatsRecorder;
@@ -46,16 +46,21 @@ pub(crate) struct PurgeTargets {
 struct PurgeScope {
     aliases: Vec<Path>,
     mounts: Arc<[MountRecord]>,
+    points: Arc<MountPoints>,
 }
 
 impl PurgeScope {
     /// Returns whether the purge covers `path`. If the path's mount no longer exists, only the key
     /// is compared, because that mount may have been an alias of any current mount.
     fn covers(&self, path: &Path) -> bool {
-        let is_gone = self.mounts.iter().all(|it| it.name != path.mount);
-        self.aliases.iter().any(|alias| match is_gone {
-            true => Path::new(path.mount.clone(), alias.key.clone()).covers(path),
-            false => alias.covers(path),
+        let is_gone = !self.points.contains(&path.mount);
+        // A record that has only the text of a path does not say where its mount ends.
+        let resolved = self.points.resolve(&path.to_string()).ok();
+        self.aliases.iter().any(|alias| {
+            let same_key = Path::new(path.mount.clone(), alias.key.clone());
+            alias.covers(path)
+                || resolved.as_ref().is_some_and(|it| alias.covers(it))
+                || (is_gone && same_key.covers(path))
         })
     }
 
@@ -105,11 +110,15 @@ impl UnfinishedWork for PurgeTargets {
 
 #[async_trait]
 impl PurgeTarget for PurgeTargets {
-    async fn purge(&self, path: &Path) -> Result<PurgeResult> {
+    async fn purge(&self, path: &str) -> Result<PurgeResult> {
         let running = self.worker.upgrade().zip(self.filesystem.upgrade());
         let (worker, filesystem) =
             running.ok_or_else(|| Error::unavailable("the node is stopping"))?;
-        let scope = PurgeScope { aliases: worker.aliases(path), mounts: filesystem.mounts() };
+        let points = filesystem.mount_points();
+        // The mount may be gone by now.
+        let path = &points.resolve(path).or_else(|_| path.parse())?;
+        let scope =
+            PurgeScope { aliases: worker.aliases(path), mounts: filesystem.mounts(), points };
         let mut purged = PurgeResult::default();
         for alias in &scope.aliases {
             // A file that is still queued afterwards is reported.

@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Converts `[[rules]]` tables into the worker's cache rules.
 
-use larder_core::{ByteSize, Error, Freshness, MountName, Result};
-use larder_mounts::{Mount, MountSelector};
+use larder_core::{ByteSize, Error, Freshness, Result};
 use larder_worker::{Rule, check_rules};
 
-use super::mounts::may_exist;
+use super::mounts::mount_of;
 use crate::config::{Cache, Config};
 
 /// Converts the configured rules into the worker's representation.
@@ -37,12 +36,10 @@ pub(super) fn check(config: &Config) -> Result<()> {
     let rules = from_config(config);
     check_rules(&rules)?;
     for rule in &rules {
-        let Some(name) = rule.path.mount() else { continue };
-        let revalidates_always = |mount: &Mount| {
-            mount.freshness.is_some_and(|freshness| freshness.0 == Freshness::Always)
-        };
+        let Some(path) = rule.path.path() else { continue };
+        let mount = mount_of(config, path).map_err(|it| it.context(format!("rule {path}")))?;
         if rule.freshness.is_some_and(|it| it != Freshness::Always)
-            && config.mount.iter().any(|it| defines(it, name) && revalidates_always(it))
+            && mount.and_then(|it| it.freshness).is_some_and(|it| it.0 == Freshness::Always)
         {
             return Err(Error::invalid(format!(
                 "rule {}: its mount has freshness = \"always\", which no rule extends; give the \
@@ -50,25 +47,8 @@ pub(super) fn check(config: &Config) -> Result<()> {
                 rule.path
             )));
         }
-        check_mount(config, name).map_err(|it| it.context(format!("rule {}", rule.path)))?;
     }
     check_pins(&rules, capacity(config))
-}
-
-/// Fails with `Invalid` if a setting names a mount that this node can't have.
-pub(super) fn check_mount(config: &Config, name: &MountName) -> Result<()> {
-    if config.mount.iter().any(|it| defines(it, name)) || may_exist(config, name) {
-        return Ok(());
-    }
-    let known: Vec<String> = config.mount.iter().map(|mount| mount.name.to_string()).collect();
-    Err(Error::invalid(format!("there is no mount '{name}'; available: {}", known.join(", "))))
-}
-
-fn defines(mount: &Mount, name: &MountName) -> bool {
-    match &mount.name {
-        MountSelector::One(known) => known == name,
-        MountSelector::AllBuckets => true,
-    }
 }
 
 /// Returns the total cache capacity, if every cache directory has a configured size.

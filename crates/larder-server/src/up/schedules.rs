@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use larder_control::job::{CopySpec, JobKind, JobOptions, TableOptions};
-use larder_core::{Error, MountPoint, Path, Result};
+use larder_core::{Error, MountPoint, Result};
 use larder_jobs::{JobSpec, Jobs, Schedule};
-use larder_mounts::MountSelector;
 use tokio::task::JoinSet;
 
-use super::mounts::may_exist;
+use super::mounts::mount_of;
 use crate::config::{Config, ScheduledLoad, ScheduledSync};
 
 const EVERY_MIN: Duration = Duration::from_secs(1);
@@ -111,11 +110,5 @@ fn resolve_directory(text: &str, config: &Config) -> Result<(String, bool)> {
     if !text.starts_with('/') {
         return Err(Error::invalid(format!("'{text}' must have the form /MOUNT/… or file:///…")));
     }
-    let name = text.parse::<Path>()?.mount;
-    let find = |name: MountSelector| config.mount.iter().find(|mount| mount.name == name);
-    match find(MountSelector::One(name.clone())).or_else(|| find(MountSelector::AllBuckets)) {
-        Some(mount) => Ok((directory, mount.writable)),
-        None if may_exist(config, &name) => Ok((directory, true)),
-        None => Err(Error::invalid(format!("there is no mount '{name}'"))),
-    }
+    Ok((directory, mount_of(config, text)?.is_none_or(|it| it.writable)))
 }

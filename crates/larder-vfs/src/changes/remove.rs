@@ -154,6 +154,7 @@ impl Vfs {
     }
 
     async fn remove_if_empty(self: &Arc<Self>, name: &EntryName) -> Result<()> {
+        self.names.check_holds_no_mount(name)?;
         let location = self.names.locate(name)?;
         let directory = location.as_directory()?;
         self.names.recall(UploadScope::Level(&directory.mount, directory.key.as_str())).await?;

@@ -5,6 +5,7 @@
 mod attribute;
 mod inode;
 mod peer_draft;
+mod root;
 mod table;
 
 pub(crate) use attribute::{

@@ -11,7 +11,7 @@ use std::{path::PathBuf, time::Duration};
 use larder_core::{Path, TaskKind};
 
 use super::caches::KernelCaches;
-use crate::inodes::{Inode, ROOT};
+use crate::inodes::Inode;
 
 /// The time in which the kernel drops a name by itself, if a program on this mount has removed it.
 const DELAY: Duration = Duration::from_millis(20);
@@ -50,8 +50,8 @@ impl KernelCaches {
         Some(RevokedName { inode, path: if has_name { own } else { changed }.clone() })
     }
 
-    fn below_root(&self, Path { mount, key, .. }: &Path) -> PathBuf {
-        let top = if self.names.inodes.lists_mounts(ROOT) { mount.as_str() } else { "" };
-        [top, key.as_str()].iter().collect()
+    fn below_root(&self, path: &Path) -> PathBuf {
+        let root = self.names.inodes.root().get().path().map_or(1, |it| it.to_string().len());
+        path.mount.join(path.key.as_str()).get(root..).unwrap_or_default().into()
     }
 }

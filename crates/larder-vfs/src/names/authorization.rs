@@ -5,13 +5,13 @@
 use std::{fmt::Debug, time::Duration};
 
 use larder_client::{
-    Filesystem, Grant, LookupGrant, directory,
+    Filesystem, Grant, LookupGrant,
     rights::{
         AccessRequest, Scope,
         action::{DELETE, GET, LIST, PUT},
     },
 };
-use larder_core::{Error, Key, MountName, Path, Result, SnapshotName};
+use larder_core::{Error, Key, Path, Result, SnapshotName};
 use rustix::fs::{Access, OFlags};
 
 use super::tree::{EntryName, Names};
@@ -67,9 +67,7 @@ impl Names {
             Some(parent) => {
                 Ok(Path::new(parent.mount, Key::new(&format!("{}{text}{suffix}", parent.key))?))
             }
-            None => MountName::from_user_input(&text)
-                .map(directory::root)
-                .map_err(|_| Error::not_found("no such mount")),
+            None => text.parse().map_err(|_| Error::not_found("no such mount")),
         }
     }
 

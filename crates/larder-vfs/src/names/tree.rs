@@ -22,7 +22,7 @@ use crate::{
     refusal::{Refusal, forgotten, read_only, too_long, unmounted},
     rename_locks::RenameLocks,
     request::current_request,
-    store::{Namespace, RecentContentTypes, WriteProbe},
+    store::{Namespace, RecentContentTypes, ResolvedEntry, WriteProbe},
 };
 
 /// For this long after its upload, a file counts as just saved: a copy of it needs no revalidation,
@@ -82,7 +82,8 @@ impl Names {
     ) -> Result<Arc<Self>> {
         let VfsParts { filesystem, journal, .. } = parts;
         let inodes = InodeTable::new(filesystem.budget(), journal.clone());
-        let root = parts.root.clone().map(directory::root).map_or(Inode::Root, Inode::Directory);
+        let inodes = inodes.with_root(parts.root.clone());
+        inodes.root().follow(&filesystem.mount_points());
         let defaults = AttributeDefaults {
             mounted: parts.mounted.unwrap_or_else(|| context.now()),
             uid: parts.uid.unwrap_or_else(|| rustix::process::geteuid().as_raw()),
@@ -101,7 +102,7 @@ impl Names {
             context: Arc::clone(context),
             namespace: Arc::clone(namespace),
             coordinator: Arc::clone(coordinator),
-            inodes: Arc::new(inodes.with_root(root)),
+            inodes: Arc::new(inodes),
             defaults,
             drafts,
             directories: Arc::new(directories),
@@ -119,6 +120,7 @@ impl Names {
     pub(crate) fn inode(&self, number: u64) -> Result<Arc<Inode>> {
         match self.inodes.get_with_link(number).ok_or_else(forgotten)? {
             (_, Link::Relocated) => Err(unmounted()),
+            (inode, _) if self.namespace.is_hidden(&inode) => Err(unmounted()),
             (inode, Link::Removed) if matches!(*inode, Inode::Directory(_)) => {
                 Err(Error::not_found("the directory was removed"))
             }
@@ -132,6 +134,21 @@ impl Names {
             Inode::Root => Ok(None),
             Inode::Directory(path) => Ok(Some(path.clone())),
             Inode::File(..) | Inode::Draft(_) => Err(Error::not_a_directory("not a directory")),
+        }
+    }
+
+    /// Looks up `name`, if it is a mount point or leads to one.
+    pub(crate) fn mount_entry(&self, name: &EntryName) -> Option<ResolvedEntry> {
+        self.namespace.filesystem.nested_mount_points()?;
+        let directory = self.directory(name.parent).ok()?;
+        self.namespace.resolve_mount_entry(directory.as_ref(), name.name.to_str()?)
+    }
+
+    /// Fails if `name` is a mount point or leads to one, and so can't be removed or renamed.
+    pub(crate) fn check_holds_no_mount(&self, name: &EntryName) -> Result<()> {
+        match self.mount_entry(name).and_then(|it| it.inode.path()) {
+            Some(path) => Err(Refusal::MountPoint.error(format!("{path} has a mount"))),
+            None => Ok(()),
         }
     }
 

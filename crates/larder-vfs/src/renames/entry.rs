@@ -68,6 +68,7 @@ impl Renames {
         mut only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<(), Failure> {
+        [old, new].into_iter().try_for_each(|it| self.names.check_holds_no_mount(it))?;
         let from = self.names.locate(old)?;
         let to = self.names.locate(new)?;
         let _links = self.handles.open_links.lock_for_rename(&from.file).await;

@@ -4,7 +4,7 @@
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use larder_client::{LookupGrant, UploadScope, message::ListRequest};
-use larder_core::{Error, ErrorKind, MountName, Path, Result};
+use larder_core::{Error, ErrorKind, Path, Result};
 use larder_staging::{Draft, name_conflict};
 
 use super::bulk::BulkChanges;
@@ -55,6 +55,9 @@ impl Resolver {
     /// Finds the inode that `name` refers to, whether or not the caller may see it.
     pub(crate) async fn resolve(self: &Arc<Self>, name: &EntryName) -> Result<ResolvedEntry> {
         let parent = self.names.inode(name.parent)?;
+        if let Some(entry) = self.names.mount_entry(name) {
+            return Ok(entry);
+        }
         let is_writable = match &*parent {
             Inode::Directory(directory) => self.namespace.is_writable(directory),
             _ => self.names.trash_of(name).is_some(),
@@ -94,11 +97,7 @@ impl Resolver {
         self: &Arc<Self>,
         name: &EntryName,
     ) -> Result<ResolvedEntry> {
-        if self.names.inodes.lists_mounts(name.parent)
-            && let Ok(mount) = MountName::from_user_input(&name.name.to_string_lossy())
-        {
-            self.namespace.filesystem.discover(mount.as_str()).await?;
-        }
+        self.discover_snapshot(name).await?;
         if !self.names.is_restricted(&current_grant()) {
             let found = self.resolve(name).await?;
             return Ok(ResolvedEntry { ttl: self.names.shared_ttl(found.ttl), ..found });
@@ -110,6 +109,23 @@ impl Resolver {
             }
             _ => Err(Error::not_found("no such directory")),
         }
+    }
+
+    /// Mounts the snapshot that `name` stands for, if it is beside its origin's mount point.
+    async fn discover_snapshot(&self, name: &EntryName) -> Result<()> {
+        let filesystem = &self.namespace.filesystem;
+        if !self.names.inodes.lists_mounts(name.parent)
+            && filesystem.nested_mount_points().is_none()
+        {
+            return Ok(());
+        }
+        let parent = self.names.directory(name.parent)?;
+        let parent = parent.map_or_else(|| "/".to_owned(), |it| it.to_string());
+        let text = parent + &name.name.to_string_lossy();
+        for snapshot in filesystem.mount_points().possible_snapshots(&text) {
+            Box::pin(filesystem.discover(snapshot.mount_name().as_str())).await?;
+        }
+        Ok(())
     }
 
     /// Looks up `name` on a writable mount.

@@ -54,6 +54,9 @@ impl Namespace {
         directory: &Path,
         name: &str,
     ) -> Result<ResolvedEntry> {
+        if let Some(entry) = self.resolve_mount_entry(Some(directory), name) {
+            return Ok(entry);
+        }
         let path = child_path(directory, name)?;
         let link = match self.is_object_store(&path) {
             true => None,

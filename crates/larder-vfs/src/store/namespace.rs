@@ -80,6 +80,25 @@ impl Namespace {
         mounts.iter().filter_map(|it| Some(Path::new(it.name.clone(), it.key_of(uri)?))).collect()
     }
 
+    /// Looks up `name` in `directory`, or in the root, if it is a mount point or leads to one. This
+    /// precedes every other source of names.
+    pub(crate) fn resolve_mount_entry(
+        &self,
+        directory: Option<&Path>,
+        name: &str,
+    ) -> Option<ResolvedEntry> {
+        let points = self.filesystem.nested_mount_points()?;
+        let path = points.entry(directory.unwrap_or(&directory::root(MountName::root())), name)?;
+        Some(ResolvedEntry { inode: Inode::Directory(path), ttl: MOUNT_TTL })
+    }
+
+    /// Returns whether a mount has been added at or above the path of a stored inode.
+    pub(crate) fn is_hidden(&self, inode: &Inode) -> bool {
+        let (Inode::Directory(path) | Inode::File(path, _)) = inode else { return false };
+        let points = self.filesystem.nested_mount_points();
+        points.is_some_and(|it| it.hiding(&path.mount, path.key.name()).is_some())
+    }
+
     /// Looks up `name` in `parent`.
     pub(crate) async fn resolve(&self, parent: &Inode, name: &str) -> Result<ResolvedEntry> {
         match parent {

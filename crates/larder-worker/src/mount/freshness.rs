@@ -45,12 +45,13 @@ impl Mount {
         checked: Option<UnixMillis>,
         now: UnixMillis,
     ) -> Verdict {
-        let is_shown = |rule: &FreshnessRule| match rule.name.strip_prefix(&request.prefix) {
-            Some(_) if request.delimiter.is_none() => true,
-            Some(rest) => {
-                !rest.contains('/') && !page.prefixes.contains(&format!("{}/", rule.name))
+        let is_shown = |rule: &FreshnessRule| {
+            let name = self.record.name.overlap(&rule.path).unwrap_or_default();
+            match name.strip_prefix(&request.prefix) {
+                Some(_) if request.delimiter.is_none() => true,
+                Some(rest) => !rest.contains('/') && !page.prefixes.contains(&format!("{name}/")),
+                None => false,
             }
-            None => false,
         };
         let own = self.with_rule(&request.prefix, |rule| rule.freshness);
         let strictest = self.freshness_rules.fold(&self.record.name, own, |strictest, rule| {

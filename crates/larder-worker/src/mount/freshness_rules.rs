@@ -14,10 +14,8 @@ use parking_lot::RwLock;
 /// What a rule says, itself or by inheritance, about the metadata of its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FreshnessRule {
-    /// `None` for all mounts.
-    pub(crate) mount: Option<MountName>,
-    /// The file or directory, without a trailing slash.
-    pub(crate) name: Box<str>,
+    /// The absolute path of the file or directory. Only `/` has a trailing slash.
+    pub(crate) path: Box<str>,
     pub(crate) freshness: Option<Freshness>,
     pub(crate) stale_if_error: Option<Duration>,
     /// Metadata from before this time gains nothing by the rule, since nobody has checked whether
@@ -33,13 +31,10 @@ pub(crate) struct FreshnessRules {
 }
 
 impl FreshnessRule {
-    fn applies_to(&self, mount: &MountName) -> bool {
-        self.mount.as_ref().is_none_or(|it| it == mount)
-    }
-
-    fn covers(&self, key: &str) -> bool {
-        let rest = key.strip_prefix(&*self.name);
-        rest.is_some_and(|rest| self.name.is_empty() || rest.is_empty() || rest.starts_with('/'))
+    fn covers(&self, mount: &MountName, key: &str) -> bool {
+        let Some(name) = mount.overlap(&self.path) else { return false };
+        let rest = key.strip_prefix(name);
+        rest.is_some_and(|rest| name.is_empty() || rest.is_empty() || rest.starts_with('/'))
     }
 
     fn is_same(&self, other: &Self) -> bool {
@@ -76,7 +71,7 @@ impl FreshnessRules {
         read: impl FnOnce(&FreshnessRule) -> Option<T>,
     ) -> Option<T> {
         let rules = self.is_used.load(Ordering::Acquire).then(|| self.rules.read())?;
-        read(rules.iter().find(|it| it.applies_to(mount) && it.covers(key))?)
+        read(rules.iter().find(|it| it.covers(mount, key))?)
     }
 
     /// Combines all rules of a mount.
@@ -86,8 +81,9 @@ impl FreshnessRules {
         start: T,
         add: impl Fn(T, &FreshnessRule) -> T,
     ) -> T {
+        let applies = |rule: &&FreshnessRule| mount.overlap(&rule.path).is_some();
         match self.is_used.load(Ordering::Acquire) {
-            true => self.rules.read().iter().filter(|it| it.applies_to(mount)).fold(start, add),
+            true => self.rules.read().iter().filter(applies).fold(start, add),
             false => start,
         }
     }

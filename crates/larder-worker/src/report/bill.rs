@@ -63,7 +63,8 @@ impl Bill<'_> {
         let totals =
             Some(self.totals(Cause::Revalidation)).filter(|it| it.requests >= REVALIDATIONS_MIN)?;
         let directory = directory?;
-        let path = format!("/{}/{directory}", self.mount.name()).trim_end_matches('/').to_owned();
+        let path = self.mount.record.name.join(&directory);
+        let path = format!("/{}", path.trim_matches('/'));
         let prefix = if directory.is_empty() {
             directory
         } else {

@@ -16,7 +16,7 @@ use larder_core::{
 };
 use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::{ContentClass, PageStore};
-use larder_protocol::wire::message::RuleReport;
+use larder_protocol::{mounts::MountRecord, wire::message::RuleReport};
 
 use super::{
     active::{ActiveRules, RulesRevision},
@@ -93,7 +93,7 @@ impl RuleEngine {
 
     /// Checks that a command may set `rule`.
     pub(crate) fn check_addition(&self, rule: Rule) -> Result<()> {
-        let mount = rule.path.mount().map(|it| self.mounts.get(it)).transpose()?;
+        let mount = rule.path.path().map(|it| self.mount_of(it)).transpose()?.flatten();
         let revalidates_always = mount.is_some_and(|it| it.record.freshness == Freshness::Always);
         if revalidates_always && rule.freshness.is_some_and(|it| it != Freshness::Always) {
             return Err(Error::invalid(format!(
@@ -111,6 +111,15 @@ impl RuleEngine {
             )));
         }
         crate::check_rules(&[rules, vec![rule]].concat())
+    }
+
+    /// Returns the mount that has `path`, or `None` if the path only leads to mounts.
+    fn mount_of(&self, path: &str) -> Result<Option<Arc<Mount>>> {
+        let records = Vec::from_iter(self.mounts.all().map(|it| it.record.clone()));
+        let points = MountRecord::points(&records);
+        let path = points.resolve(path)?;
+        let leads_to_mounts = !points.contains(&path.mount) && !points.inside(&path).is_empty();
+        (!leads_to_mounts).then(|| self.mounts.get(&path.mount)).transpose()
     }
 
     fn replace_rules(
@@ -269,8 +278,7 @@ impl RuleEngine {
 
 fn freshness_rule(rule: &Rule) -> FreshnessRule {
     FreshnessRule {
-        mount: rule.path.mount().cloned(),
-        name: rule.path.key().into(),
+        path: rule.path.path().unwrap_or("/").into(),
         freshness: rule.freshness,
         stale_if_error: rule.stale_if_error,
         since: rule.freshness_since.unwrap_or(UnixMillis(0)),
@@ -294,13 +302,12 @@ fn reclassify(engine: &Weak<RuleEngine>, revision: u64, paths: &BTreeSet<RulePat
     let mounts: Vec<Arc<Mount>> = engine.mounts.all().collect();
     drop(engine);
     for path in paths {
-        let within =
-            |mount: &&Arc<Mount>| path.mount().is_none_or(|name| *name == mount.record.name);
-        for mount in mounts.iter().filter(within) {
+        for mount in &mounts {
+            let Some(key) = mount.record.name.overlap(path.path().unwrap_or("/")) else { continue };
             let mut after = None;
             loop {
                 let Some(engine) = current() else { return Ok(()) };
-                after = engine.reclassify_batch(mount, path.key(), after.as_ref())?;
+                after = engine.reclassify_batch(mount, key, after.as_ref())?;
                 if after.is_none() {
                     break;
                 }

@@ -4,9 +4,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use larder_core::{
-    ByteSize, Error, FileId, Freshness, Key, MountName, Path, Priority, Result, UnixMillis,
-};
+use larder_core::{ByteSize, Error, FileId, Freshness, Path, Priority, Result, UnixMillis};
 use larder_pages::ContentClass;
 use larder_protocol::wire::message::RuleReport;
 
@@ -25,10 +23,8 @@ enum RuleScope {
     Share(String),
     /// The live files of pinned tables.
     PinnedTables,
-    Below {
-        mount: MountName,
-        key: Key,
-    },
+    /// An absolute path, without a final slash. It covers the mounts below it too.
+    Below(Box<str>),
 }
 
 impl RulePath {
@@ -43,36 +39,24 @@ impl RulePath {
         ContentClass((FileId::of_uri(&self.to_string()).0 as u64).max(1))
     }
 
-    /// Returns the path's mount, or `None` if the rule is not limited to one mount.
-    pub fn mount(&self) -> Option<&MountName> {
+    /// Returns the file or directory, or `None` if the rule is not limited to one.
+    pub fn path(&self) -> Option<&str> {
         match &self.0 {
             RuleScope::All | RuleScope::Share(_) | RuleScope::PinnedTables => None,
-            RuleScope::Below { mount, .. } => Some(mount),
-        }
-    }
-
-    pub(crate) fn key(&self) -> &str {
-        match &self.0 {
-            RuleScope::All | RuleScope::Share(_) | RuleScope::PinnedTables => "",
-            RuleScope::Below { key, .. } => key.as_str(),
+            RuleScope::Below(path) => Some(path),
         }
     }
 
     /// Returns whether `other` is this path, or lies below it.
     pub(crate) fn contains(&self, other: &Self) -> bool {
-        match &other.0 {
-            RuleScope::Below { mount, key } => self.covers(&Path::new(mount.clone(), key.clone())),
+        match other.path().map(str::parse) {
+            Some(Ok(path)) => self.covers(&path),
             _ => self == other,
         }
     }
 
     pub(crate) fn covers(&self, path: &Path) -> bool {
-        let RuleScope::Below { mount, key } = &self.0 else { return self.0 == RuleScope::All };
-        if *mount != path.mount {
-            return false;
-        }
-        let below = path.key.name().strip_prefix(key.as_str());
-        below.is_some_and(|rest| key.is_root() || rest.is_empty() || rest.starts_with('/'))
+        self.path().map_or(self.0 == RuleScope::All, |own| path.is_within(own))
     }
 }
 
@@ -89,8 +73,10 @@ impl FromStr for RulePath {
                 "invalid path '{text}': expected an absolute path such as /MOUNT/DIRECTORY"
             )));
         }
-        let Path { mount, key } = text.strip_suffix('/').unwrap_or(text).parse()?;
-        Ok(Self(RuleScope::Below { mount, key }))
+        let path: Path = text.strip_suffix('/').unwrap_or(text).parse()?;
+        let text = path.to_string();
+        let end = text.len() - usize::from(path.key.is_root());
+        Ok(Self(if end == 0 { RuleScope::All } else { RuleScope::Below(text[..end].into()) }))
     }
 }
 
@@ -100,8 +86,7 @@ impl fmt::Display for RulePath {
             RuleScope::All => f.write_str("/"),
             RuleScope::Share(name) => write!(f, "key {name}"),
             RuleScope::PinnedTables => f.write_str("pinned tables"),
-            RuleScope::Below { mount, key } if key.is_root() => write!(f, "/{mount}"),
-            RuleScope::Below { mount, key } => write!(f, "/{mount}/{key}"),
+            RuleScope::Below(path) => f.write_str(path),
         }
     }
 }
@@ -296,7 +281,7 @@ impl Rule {
         let nothing = |what| format!("{what} of 0 caches nothing; use cache = false instead");
         let problem = if !self.is_cached() && changes_pages {
             "other settings have no effect with cache = false; remove them".to_owned()
-        } else if self.names_nothing() && self.path.mount().is_none() {
+        } else if self.names_nothing() && self.path.path().is_none() {
             "the rule has no effect; remove it or add a setting".to_owned()
         } else if self.quota == Some(ByteSize(0)) {
             nothing("a quota")

@@ -59,7 +59,7 @@ impl RuleSet {
                 return Err(Error::invalid(format!("duplicate rule for {}", rule.path)));
             }
         }
-        let length = |rule: &Rule| (rule.path.mount().is_some(), rule.path.key().len());
+        let length = |rule: &Rule| rule.path.path().map(str::len);
         rules.sort_by_key(|rule| std::cmp::Reverse(length(rule)));
         let mut set = Self { by_length: rules, ..Self::default() };
         set.resolve();

@@ -85,14 +85,16 @@ impl Worker {
             let place = if is_everywhere { format!(" in {cache}") } else { String::new() };
             return Some((room as u64, format!("the room that is left for pins{place}")));
         }
-        let is_below = |it: &&Rule| {
-            it.path.to_string().parse().is_ok_and(|it| path.covers(&it) && !it.covers(path))
-        };
+        let directory = path.to_string();
+        let is_inside =
+            |it: &str| it.parse::<larder_core::Path>().is_ok_and(|it| it.is_within(&directory));
+        let is_below =
+            |it: &&Rule| it.path.path().is_some_and(|it| is_inside(it) && !path.is_within(it));
         let mut below = rules.by_length.iter().filter(is_below);
         if rules.bypasses_cache(path) || below.clone().any(|it| !it.is_cached()) {
             return None;
         }
-        let overlaps = |it: &String| it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
+        let overlaps = |it: &String| is_inside(it) || path.is_within(it);
         let is_uniform = below.next().is_none() && !rules.pinned.names.iter().any(overlaps);
         let rule = rules.quota_rule(path, key).filter(|_| is_uniform);
         let quota = rule.and_then(|it| {

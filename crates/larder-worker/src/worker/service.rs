@@ -351,9 +351,7 @@ impl AdminService for Worker {
     }
 
     fn check_rule(&self, rule: &RuleReport) -> Result<()> {
-        let rule = Rule::for_cluster(rule)?;
-        rule.path.mount().map(|it| self.mounts.get(it)).transpose()?;
-        self.rules.check_addition(rule)
+        self.rules.check_addition(Rule::for_cluster(rule)?)
     }
 
     fn locate(&self, path: &Path, length: u64) -> Vec<String> {

@@ -59,12 +59,13 @@ pub(super) async fn copy(
 ) -> CliResult {
     let Copy { from, to, recursive, detach, choose, yes } = options;
     let name = from.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    let prefix = path_or_prefix(from, *recursive)?;
-    let to = path_or_prefix(&target(to, name), *recursive)?;
+    let prefix = path_or_prefix(state, from, *recursive).await?;
+    let to = path_or_prefix(state, &target(to, name), *recursive).await?;
     if *recursive {
         let moves = source == SourceAction::Remove;
         let choose = &mut choose.clone();
-        choose.is_confirmed = *yes || (moves && confirm_whole_mount("Move", &prefix, choose)?);
+        choose.is_confirmed =
+            *yes || (moves && confirm_whole_mount(state, "Move", &prefix, choose).await?);
         let work = JobKind::Copy(CopyAll { from: prefix, to, moves, ..CopyAll::default() });
         let seen = None;
         let missing = &no_files_message(from);
@@ -129,17 +130,18 @@ pub(super) async fn copy_by_job(
     let JobLocations { from, to, seen } =
         JobLocations::resolve(from, &target(to, name.unwrap_or_default()), kind)?;
     let moves = source == SourceAction::Remove;
-    choose.is_confirmed = *yes || (moves && confirm_whole_mount("Move", &from, choose)?);
+    choose.is_confirmed =
+        *yes || (moves && confirm_whole_mount(state, "Move", &from, choose).await?);
     let work = JobKind::Copy(CopyAll { from, to, moves, ..CopyAll::default() });
     JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }
 
 pub(super) async fn remove(state: &Directory, options: &Remove, format: Format) -> CliResult {
     let Remove { path, recursive, detach, choose, yes } = options;
-    let all = path_or_prefix(path, *recursive)?;
+    let all = path_or_prefix(state, path, *recursive).await?;
     if *recursive {
         let choose = &mut choose.clone();
-        choose.is_confirmed = *yes || confirm_whole_mount("Remove", &all, choose)?;
+        choose.is_confirmed = *yes || confirm_whole_mount(state, "Remove", &all, choose).await?;
         let work = JobKind::Remove { path: all };
         let seen = None;
         let missing = &no_files_message(path);
@@ -168,8 +170,13 @@ pub(super) async fn remove(state: &Directory, options: &Remove, format: Format) 
 
 /// Asks a user at a terminal whether to `verb` all files of `source`, if that is a whole mount.
 /// Returns `false` if nobody was asked; the server then refuses a job for a whole mount.
-fn confirm_whole_mount(verb: &str, source: &str, choose: &JobArgs) -> CliResult<bool> {
-    let is_mount = source.parse::<Path>().is_ok_and(|it| it.key.is_root());
+async fn confirm_whole_mount(
+    state: &Directory,
+    verb: &str,
+    source: &str,
+    choose: &JobArgs,
+) -> CliResult<bool> {
+    let is_mount = source.starts_with('/') && server::resolve(state, source).await?.key.is_root();
     let can_ask = stdin().is_terminal() && output::stderr_is_terminal();
     if !is_mount || !can_ask || choose.dry_run {
         return Ok(false);
@@ -202,8 +209,8 @@ async fn length(state: &Directory, path: &str) -> CliResult<u64> {
 }
 
 /// Returns the path of the file or, if `recursive`, the key prefix of the directory.
-fn path_or_prefix(path: &str, recursive: bool) -> CliResult<String> {
-    let path: Path = path.parse()?;
+async fn path_or_prefix(state: &Directory, path: &str, recursive: bool) -> CliResult<String> {
+    let path = server::resolve(state, path).await?;
     let key = path.key.as_str();
     if !recursive || key.is_empty() || key.ends_with('/') {
         return Ok(path.to_string());

@@ -45,8 +45,11 @@ impl DirectoryRight {
             return Err(Error::invalid(problem));
         }
         let path: Path = format!("{}/", directory.trim_end_matches('/')).parse()?;
+        if path.mount.is_root() {
+            return Err(Error::invalid("name the directories in /, or write a --policy for all"));
+        }
         let prefix = path.key.as_str().replace('$', "${$}");
-        Ok(Self { access, mount: path.mount.to_string(), prefix })
+        Ok(Self { access, mount: path.mount.as_str().trim_start_matches('/').to_owned(), prefix })
     }
 
     /// Returns whether the directory of `other` is this one or below it.

@@ -42,7 +42,7 @@ async fn print_result(state: &Path, options: &Free, freed: &FreeReply) -> CliRes
     if (freed.files == 0 || options.path.ends_with('/')) && !options.recursive {
         let path = options.path.trim_end_matches('/');
         let mut message = format!("larder: nothing is cached for {path}");
-        if is_directory(state, &options.path.parse()?).await {
+        if is_directory(state, &server::resolve(state, &options.path).await?).await {
             message += &format!("; to free a directory, use `larder free --recursive {path}/`");
         }
         output::message(&message);

@@ -9,7 +9,7 @@ use std::{
 
 use larder_client::message::ListPage;
 use larder_control::{ControlClient, DirectoryIdentity, job::JobOptions};
-use larder_core::Path;
+
 use larder_server::exit::{CliError, CliResult, Exit};
 
 use super::{batch::target, server};
@@ -37,7 +37,7 @@ impl JobLocations {
     /// destination if that is a directory.
     pub(super) fn resolve(from: &str, to: &str, kind: LocationKind) -> CliResult<Self> {
         let (from, seen) = resolve_source(from, kind)?;
-        let is_directory = local(to).map_or(to.matches('/').count() == 1, Local::is_dir);
+        let is_directory = local(to).is_some_and(Local::is_dir);
         let to = &if is_directory && !to.starts_with('/') && !is_explicitly_local(to) {
             format!("./{to}")
         } else {
@@ -72,7 +72,7 @@ impl LocationKind {
         if let Some(path) = local(text) {
             return Ok(if path.is_file() { Self::File } else { Self::Directory });
         }
-        if text.ends_with('/') || text.parse::<Path>()?.key.is_root() {
+        if text.ends_with('/') || server::resolve(state, text).await?.key.is_root() {
             return Ok(Self::Directory);
         }
         let below = [("path", &*format!("{text}/")), ("delimiter", "/"), ("max", "1")];
@@ -111,8 +111,7 @@ fn resolve_location(
 ) -> CliResult<(String, Option<DirectoryIdentity>)> {
     let end = if kind == LocationKind::Directory { "/" } else { "" };
     let Some(path) = local(text) else {
-        let path = text.parse::<Path>()?.to_string();
-        return Ok((format!("{}{end}", path.trim_end_matches('/')), None));
+        return Ok((format!("{}{end}", text.trim_end_matches('/')), None));
     };
     let failed = |error| unusable(text, &error);
     if !path.exists() && !is_explicitly_local(text) {
@@ -160,7 +159,7 @@ mod tests {
             (".", "/lake", LocationKind::Directory, Ok("@/ /lake/")),
             ("/lake", "./new/er", LocationKind::Directory, Ok("/lake/ @/new/er/")),
             ("/lake/a", "src", LocationKind::File, Ok("/lake/a @/src/a")),
-            ("Cargo.toml", "/lake", LocationKind::File, Ok("@/Cargo.toml /lake/Cargo.toml")),
+            ("Cargo.toml", "/lake/", LocationKind::File, Ok("@/Cargo.toml /lake/Cargo.toml")),
             ("/lake/a", "/pond/b", LocationKind::File, Ok("/lake/a /pond/b")),
             ("none/such", "/lake", LocationKind::Directory, Err(Exit::NotFound)),
             ("/lake", "s3://bucket", LocationKind::Directory, Err(Exit::Usage)),

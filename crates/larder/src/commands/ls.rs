@@ -29,14 +29,16 @@ struct LsOutput<'a> {
 }
 
 pub(super) async fn run(state: &Directory, options: &Ls, format: Format) -> CliResult {
-    if options.path.trim_matches('/').is_empty() {
+    let is_top = options.path.trim_matches('/').is_empty();
+    if is_top {
         let mounts = server::status(state).await?.mounts;
-        return mounts.iter().try_for_each(|mount| match mount.snapshot_name() {
-            Some(name) => format.print(mount, &format!("{}@{}/", name.origin(), name.label())),
-            None => format.print(mount, &format!("{}/", mount.name)),
-        });
+        if !mounts.iter().any(|it| it.name.is_root()) {
+            return mounts.iter().try_for_each(|mount| {
+                format.print(mount, &format!("{}/", mount.display_name().trim_start_matches('/')))
+            });
+        }
     }
-    let path: Path = options.path.parse()?;
+    let path = server::resolve(state, if is_top { "/" } else { &options.path }).await?;
     let listing = Listing { state, options, format, mount: &path };
     let key = path.key.as_str();
     let prefix =
@@ -65,7 +67,7 @@ struct Listing<'a> {
 impl Listing<'_> {
     /// Prints all entries under `prefix` and returns their number.
     async fn print_all(&self, prefix: &str) -> CliResult<usize> {
-        let path = format!("/{}/{prefix}", self.mount.mount);
+        let path = self.mount.mount.join(prefix);
         let mut token: Option<String> = None;
         let mut count = 0;
         loop {
@@ -105,7 +107,7 @@ impl Listing<'_> {
             return output::line(name);
         }
         let line = LsOutput {
-            path: format!("/{}/{key}", self.mount.mount),
+            path: self.mount.mount.join(key),
             kind: if status.is_some() { "file" } else { "directory" },
             length: status.map(|it| it.length),
             modified: status.map(|it| display::timestamp(it.modified)),

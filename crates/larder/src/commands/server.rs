@@ -34,6 +34,11 @@ pub(super) async fn status(state: &Path) -> Result<StatusDocument, ControlError>
     get(state, "/v1/status", &[]).await
 }
 
+/// Returns the mount and the key of a path.
+pub(super) async fn resolve(state: &Path, path: &str) -> Result<larder_core::Path, ControlError> {
+    get(state, "/v1/resolve", &[("path", path)]).await
+}
+
 pub(super) async fn stat(state: &Path, path: &str) -> Result<StatResponse, ControlError> {
     get(state, "/v1/stat", &[("path", path)]).await
 }

@@ -24,7 +24,7 @@ pub(super) async fn run_on_file(
         let message = format!("{path} is the root, not a file; list the mounts with `larder ls /`");
         return Err(CliError::usage(message));
     }
-    let parsed: Path = path.parse()?;
+    let parsed = server::resolve(state, path).await?;
     let not_a_file = |what: &str| {
         let advice = format!("try `larder {instead} {}`", with_trailing_slash(&parsed));
         let message = format!("{parsed} is {what}, but `larder {name}` expects a file; {advice}");
@@ -46,7 +46,7 @@ pub(super) async fn run_on_file(
 /// Rejects a directory that is written with a slash. A command for one file would otherwise work on
 /// the directory's marker, and report success although it has left all files alone.
 pub(super) async fn refuse_directory(state: &Directory, text: &str) -> CliResult {
-    if text.ends_with('/') && has_entries(state, &text.parse()?).await? {
+    if text.ends_with('/') && has_entries(state, &server::resolve(state, text).await?).await? {
         return Err(CliError::usage(format!("{text} is a directory; add --recursive")));
     }
     Ok(())
@@ -74,7 +74,7 @@ fn with_trailing_slash(path: &Path) -> String {
 
 /// Appends a slash to `target` if it is a directory and not also a file.
 pub(super) async fn resolve_target(state: &Directory, target: &str) -> String {
-    let Ok(path) = target.parse::<Path>() else { return target.to_owned() };
+    let Ok(path) = server::resolve(state, target).await else { return target.to_owned() };
     if path.key.is_root() {
         return with_trailing_slash(&path);
     }

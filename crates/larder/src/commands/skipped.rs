@@ -39,7 +39,7 @@ impl SkippedBaseline {
             below.dedup();
             let message = |name: &str| format!("names that {why} are left out: {name}");
             let mount = &self.path.mount;
-            let full = |name: &String| message(&format!("/{mount}/{}", name.escape_debug()));
+            let full = |name: &String| message(&mount.join(&name.escape_debug().to_string()));
             skipped.extend(below.into_iter().map(full));
             if met > shown {
                 skipped.push(message("too many files to show"));

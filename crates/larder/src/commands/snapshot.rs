@@ -18,6 +18,7 @@ use super::{
     display::{count, timestamp},
     follow::{JobSubmission, start_detached},
     locations::LocationKind,
+    server,
     single_file::is_directory,
 };
 use crate::{job_arguments::JobArgs, snapshot_arguments::SnapshotCommand};
@@ -30,12 +31,28 @@ struct RestoreFlags {
 }
 
 fn parse_mount_name(text: &str) -> Result<MountName, Error> {
-    MountName::from_user_input(text.trim_matches('/'))
+    let bare = text.trim_matches('/');
+    let is_path = text.starts_with('/') || bare.contains('/');
+    MountName::from_user_input(&if is_path { format!("/{bare}") } else { bare.to_owned() })
+}
+
+/// Splits `MOUNT[@NAME][/PATH]` into the mount, the name of the snapshot and the path.
+async fn split(state: &Path, text: &str) -> CliResult<(MountName, Option<String>, String)> {
+    for (at, _) in text.match_indices('@') {
+        let origin = server::resolve(state, &text[..at]).await?;
+        if origin.key.is_root() {
+            let rest = &text[at + 1..];
+            let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
+            return Ok((origin.mount, Some(name.to_owned()), path.to_owned()));
+        }
+    }
+    let path = server::resolve(state, text).await?;
+    Ok((path.mount, None, path.key.into()))
 }
 
 /// Returns `path` relative to the root of `mount`, stripping an optional `/MOUNT/` prefix.
-fn relative_to_mount<'a>(mount: &str, path: &'a str) -> &'a str {
-    let rest = path.strip_prefix('/').and_then(|it| it.strip_prefix(mount));
+fn relative_to_mount<'a>(mount: &MountName, path: &'a str) -> &'a str {
+    let rest = path.strip_prefix(mount.directory().trim_end_matches('/'));
     let rest = rest.filter(|it| it.is_empty() || it.starts_with('/')).unwrap_or(path);
     rest.trim_start_matches('/')
 }
@@ -52,13 +69,14 @@ pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) 
             trusts_history,
             detach,
         } => {
-            let [mount, name, path] = split_target(&mount, &name, &path)?.map(str::to_owned);
-            let mount = parse_mount_name(&mount)?;
+            let (mount, label, inner) = split(state, &mount).await?;
+            let [name, path] =
+                name_and_path(label.as_deref(), &inner, &name, &path)?.map(str::to_owned);
             let snapshot = SnapshotName::new(&mount, &name)?.mount_name().clone();
             let path = format!("{}/", path.trim_end_matches('/'));
-            let path = relative_to_mount(mount.as_str(), &path).to_owned();
+            let path = relative_to_mount(&mount, &path).to_owned();
             if detach {
-                let path = format!("/{mount}/{path}");
+                let path = mount.join(&path);
                 let work = JobKind::Snapshot { path, name, keep, no_keep, at, trusts_history };
                 return start_detached(state, work, format).await;
             }
@@ -80,15 +98,16 @@ pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) 
         }
         SnapshotCommand::Restore { snapshot, path, delete, trust_history, yes } => {
             // As in other commands, `lake@v/d` refers to a directory in the snapshot.
-            let typed = snapshot.trim_start_matches('/');
-            let (snapshot, inner) = typed.split_once('/').unwrap_or((typed, ""));
+            let (mount, label, inner) = split(state, &snapshot).await?;
+            let named = label.map(|it| SnapshotName::new(&mount, &it)).transpose()?;
+            let snapshot = named.map_or(mount, |it| it.mount_name().clone());
             if !inner.is_empty() && !path.is_empty() {
                 let message = "two paths were given; use either MOUNT@NAME PATH or MOUNT@NAME/PATH";
                 return Err(CliError::usage(message));
             }
-            let path = if inner.is_empty() { &path } else { inner };
+            let path = if inner.is_empty() { &path } else { &inner };
             let flags = RestoreFlags { delete, trust_history, yes };
-            return restore(state, parse_mount_name(snapshot)?, path, flags, format).await;
+            return restore(state, snapshot, path, flags, format).await;
         }
     };
     let is_list = matches!(request, SnapshotRequest::List(_));
@@ -102,15 +121,16 @@ pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) 
     .await
 }
 
-/// Returns the mount, the name and the directory of `MOUNT[@NAME][/PATH] [NAME] [PATH]`.
-fn split_target<'a>(target: &'a str, name: &'a str, path: &'a str) -> Result<[&'a str; 3], Error> {
-    let target = target.trim_start_matches('/');
-    let (first, inner) = target.split_once('/').unwrap_or((target, ""));
-    match (first.split_once('@'), name, inner, path) {
-        (Some((mount, name)), path, "", "") | (Some((mount, name)), "", path, "") => {
-            Ok([mount, name, path])
-        }
-        (None, _, path, "") | (None, _, "", path) if !name.is_empty() => Ok([first, name, path]),
+/// Returns the name and the directory of `MOUNT[@LABEL][/INNER] [NAME] [PATH]`.
+fn name_and_path<'a>(
+    label: Option<&'a str>,
+    inner: &'a str,
+    name: &'a str,
+    path: &'a str,
+) -> Result<[&'a str; 2], Error> {
+    match (label, name, inner, path) {
+        (Some(name), path, "", "") | (Some(name), "", path, "") => Ok([name, path]),
+        (None, _, path, "") | (None, _, "", path) if !name.is_empty() => Ok([name, path]),
         _ => Err(Error::invalid(
             "give one name and at most one directory: `larder snapshot create /MOUNT/PATH NAME`",
         )),
@@ -190,7 +210,7 @@ async fn restore(
     format: Format,
 ) -> CliResult {
     let mount = SnapshotName::parse(&snapshot)?.origin().clone();
-    let wanted = relative_to_mount(mount.as_str(), wanted);
+    let wanted = relative_to_mount(&mount, wanted);
     let wanted = if wanted == "." { "" } else { wanted.trim_start_matches("./") };
     // Exclude snapshot directories at any depth: mounts nested in this one store their snapshots
     // there.
@@ -206,8 +226,8 @@ async fn restore(
     })
     .await?;
     let (path, kind) = restored_path(state, &snapshot, path, wanted).await?;
-    let from = format!("/{snapshot}/{path}");
-    let to = format!("/{mount}/{path}");
+    let from = snapshot.join(&path);
+    let to = mount.join(&path);
     let delete = delete && kind == LocationKind::Directory;
     let removes_extra = delete.then_some(100);
     let work = JobKind::Copy(CopySpec { from, to, removes_extra, ..CopySpec::default() });
@@ -233,15 +253,16 @@ async fn restored_path(
     if wanted.is_empty() || root.starts_with(&directory) {
         return Ok((root, LocationKind::Directory));
     }
-    if is_directory(state, &format!("/{snapshot}/{directory}").parse()?).await {
+    if is_directory(state, &server::resolve(state, &snapshot.join(&directory)).await?).await {
         return Ok((directory, LocationKind::Directory));
     }
-    if LocationKind::detect(state, &format!("/{snapshot}/{wanted}")).await? == LocationKind::File {
+    if LocationKind::detect(state, &snapshot.join(wanted)).await? == LocationKind::File {
         return Ok((wanted.to_owned(), LocationKind::File));
     }
     let message = format!(
         "{wanted} not found in the snapshot; give a path relative to the mount's root, as shown \
-         by `larder ls /{snapshot}/{root}`"
+         by `larder ls {}`",
+        snapshot.join(&root)
     );
     Err(CliError::new(Exit::NotFound, message))
 }

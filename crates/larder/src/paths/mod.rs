@@ -9,7 +9,7 @@ pub(crate) mod filters;
 mod resolver;
 
 use larder_control::StatusDocument;
-use larder_core::{MountName, SnapshotName};
+use larder_core::SnapshotName;
 use larder_server::exit::{CliError, CliResult};
 
 use crate::{
@@ -97,8 +97,9 @@ fn directories(resolver: &mut Resolver, key: &mut KeyArgs, revoked: &mut [String
     for path in key.read.iter_mut().chain(&mut key.write) {
         resolver.larder_path(path)?;
         let mount = first_name(path);
-        let is_name = MountName::from_user_input(mount).is_ok();
-        if is_name && !key.allow_unknown_mounts && !resolver.namespace()?.has_mount(mount) {
+        let namespace = resolver.namespace()?;
+        let may_exist = namespace.has_root() || namespace.has_mount(mount);
+        if !may_exist && !key.allow_unknown_mounts && !mount.is_empty() {
             return Err(CliError::usage(format!(
                 "{path} can match nothing, because there is no mount {mount}; correct it, or add \
                  --allow-unknown-mounts"
@@ -164,8 +165,8 @@ fn snapshot(resolver: &mut Resolver, command: &mut SnapshotCommand) -> CliResult
         }
         SnapshotCommand::Restore { snapshot, path, .. } => {
             resolver.mount(snapshot)?;
-            let name = SnapshotName::parse(&MountName::from_user_input(first_name(snapshot))?)?;
-            resolver.path_in_mount(path, name.origin().as_str())
+            let first = SnapshotName::encode_user_input(first_name(snapshot));
+            resolver.path_in_mount(path, SnapshotName::origin_in(&first).unwrap_or(&first))
         }
         SnapshotCommand::Diff { old, new, .. } => {
             resolver.mount(old)?;

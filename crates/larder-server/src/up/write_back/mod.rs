@@ -18,6 +18,7 @@ use larder_client::Filesystem;
 use larder_core::{Error, MountName, MountPoint, Path, Result, StoreKind};
 use larder_fuse::WriteBackPolicy;
 use larder_jobs::Namespace;
+use larder_mounts::{Mount, MountSelector};
 use larder_staging::StagingBacklog;
 use larder_ufs::location::canonical;
 use larder_ufs::mount::PreconditionKind;
@@ -32,7 +33,7 @@ use crate::{config::Config, state::StateDirectory};
 #[derive(Debug)]
 pub(super) struct WriteBack {
     pub(super) barriers: Barriers,
-    directories: Vec<Path>,
+    directories: Vec<String>,
     worker: Arc<Worker>,
     filesystem: Arc<Filesystem>,
     /// The mounts whose stores have been reported as unsuitable.
@@ -43,25 +44,26 @@ pub(super) struct WriteBack {
 /// Returns the configured directories.
 ///
 /// Fails with `Invalid` if write-back cannot work with the rest of the configuration.
-pub(super) fn directories(config: &Config) -> Result<Vec<Path>> {
-    let stores =
-        config.mount.iter().filter_map(|it| Some((it.name.to_string(), canonical(&it.uri).ok()?)));
+pub(super) fn directories(config: &Config) -> Result<Vec<String>> {
+    let stores = config.mount.iter().filter_map(|it| match &it.name {
+        MountSelector::One(name) => Some((name.clone(), canonical(&it.uri).ok()?)),
+        MountSelector::AllBuckets => None,
+    });
     let mount_point = config.fuse.mountpoint.clone().map(|path| MountPoint { path, root: None });
     let namespace = Namespace::of_stores(stores.collect(), mount_point);
     let parse = |text: &String| {
         let invalid = |problem: &str| Error::invalid(format!("write-back for '{text}': {problem}"));
-        let path = namespace.larder_path(text).and_then(|it| it.parse::<Path>());
+        let path = namespace.larder_path(text).and_then(|it| Ok(it.parse::<Path>()?.to_string()));
         let path = path.map_err(|error| invalid(error.message()))?;
-        let mount = config.mount.iter().find(|it| it.name.to_string() == path.mount.as_str());
         if config.fuse.mountpoint.is_none() {
             return Err(invalid("it applies only to the FUSE mount; add --fuse DIR"));
         }
         if text.contains('*') {
             return Err(invalid("the * is not a wildcard; name the directory"));
         }
-        super::rules::check_mount(config, &path.mount).map_err(|it| invalid(it.message()))?;
-        if mount.is_some_and(|it| !it.writable) {
-            return Err(invalid(&format!("the mount is read-only; add --writable {}", path.mount)));
+        let mount = super::mounts::mount_of(config, &path).map_err(|it| invalid(it.message()))?;
+        if let Some(Mount { name, .. }) = mount.filter(|it| !it.writable) {
+            return Err(invalid(&format!("the mount is read-only; add --writable {name}")));
         }
         Ok(path)
     };
@@ -78,7 +80,10 @@ impl WriteBack {
     ) -> Result<Arc<Self>> {
         let ServerComponents { worker, filesystem, .. } = components;
         let directories = directories(config)?;
-        for path in directories.iter().filter(|it| !filesystem.is_writable(&it.mount)) {
+        let mounts = filesystem.mounts();
+        let is_writable =
+            |path: &str| mounts.iter().any(|it| it.is_writable && it.name.overlap(path).is_some());
+        for path in directories.iter().filter(|it| !is_writable(it)) {
             tracing::warn!(%path, "write-back has no effect until a writable mount has this name");
         }
         Ok(Arc::new(Self {
@@ -126,7 +131,7 @@ impl WriteBack {
 #[async_trait]
 impl WriteBackPolicy for WriteBack {
     async fn covers(&self, file: &Path) -> bool {
-        self.applies(file, self.directories.iter().any(|it| it.covers(file))).await
+        self.applies(file, self.directories.iter().any(|it| file.is_within(it))).await
     }
 
     fn everywhere(self: Arc<Self>) -> Arc<dyn WriteBackPolicy> {

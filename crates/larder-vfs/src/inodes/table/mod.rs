@@ -28,14 +28,17 @@ use std::{
     time::SystemTime,
 };
 
-use larder_core::{Attributes, MemoryBudget, PosixMetadata, Result};
+use larder_core::{Attributes, MemoryBudget, MountName, PosixMetadata, Result};
 use larder_staging::{
     journal_field,
     mount_journal::{JournalField, MountJournal, Record, RecordKind, Records, Slot},
 };
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use super::inode::{Inode, ROOT, RestoredDrafts};
+use super::{
+    inode::{Inode, ROOT, RestoredDrafts},
+    root::RootInode,
+};
 use pruning::PruneCursor;
 
 /// Number of shards. Large enough that one is scanned quickly.
@@ -50,8 +53,7 @@ const BUDGET_DIVISOR: u64 = 2;
 #[derive(Debug)]
 pub(crate) struct InodeTable {
     journal: MountJournal,
-    /// The inode with the number [`ROOT`]. The kernel never forgets it, so no shard has it.
-    root: Arc<Inode>,
+    root: RootInode,
     shards: Box<[Mutex<HashMap<u64, InodeEntry>>]>,
     /// Maps the hash of a rebound inode to the number that the kernel uses for it.
     aliases: RwLock<HashMap<u64, Alias>>,
@@ -176,14 +178,18 @@ impl InodeTable {
         Self { journal, ..Self::with_limit(budget.total() / BUDGET_DIVISOR / INODE_BYTES) }
     }
 
-    /// Makes `root` the inode at the mount point.
-    pub(crate) fn with_root(self, root: Inode) -> Self {
-        Self { root: Arc::new(root), ..self }
+    /// Shows only the files of `mount` at the mount point, if one is given.
+    pub(crate) fn with_root(self, mount: Option<MountName>) -> Self {
+        Self { root: RootInode::new(mount), ..self }
+    }
+
+    pub(crate) fn root(&self) -> &RootInode {
+        &self.root
     }
 
     /// Returns whether `number` is the directory whose entries are the mounts.
     pub(crate) fn lists_mounts(&self, number: u64) -> bool {
-        number == ROOT && matches!(*self.root, Inode::Root)
+        number == ROOT && matches!(**self.root.get(), Inode::Root)
     }
 
     /// Restores the entries of a previous process.
@@ -220,7 +226,7 @@ impl InodeTable {
         let count_max = usize::try_from(count_max).unwrap_or(usize::MAX);
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
         let (journal, aliases, count, insertions, prune_cursor) = Default::default();
-        let root = Arc::new(Inode::Root);
+        let root = RootInode::new(None);
         Self { journal, root, shards, aliases, count_max, count, insertions, prune_cursor }
     }
 
@@ -237,7 +243,7 @@ impl InodeTable {
 
     pub(crate) fn get_with_link(&self, number: u64) -> Option<(Arc<Inode>, Link)> {
         if number == ROOT {
-            return Some((Arc::clone(&self.root), Link::Named));
+            return Some((Arc::clone(self.root.get()), Link::Named));
         }
         self.shard(number).get(&number).map(|entry| (Arc::clone(&entry.inode), entry.link()))
     }
@@ -278,7 +284,7 @@ impl InodeTable {
 
     /// Returns the number that the kernel uses, or would use, for `inode`.
     pub(crate) fn number(&self, inode: &Inode) -> u64 {
-        if inode.is_same(&self.root) {
+        if inode.is_same(self.root.get()) {
             return ROOT;
         }
         let number = inode.number();
