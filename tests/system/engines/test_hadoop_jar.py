@@ -47,7 +47,7 @@ def test_an_alluxio_namespace(origin, bucket, stored, make_larder, tmp_path, ver
     }
     with hadoop(tmp_path, site, version) as call:
         paths_come_back_as_asked(call, stored)
-        mount_points_lose_nothing(call, stored)
+        mount_points_lose_nothing(call, stored, lambda key: call("write", f"larder://{key}", "hidden"))
         call("write", f"s3a://{real}/direct", "real")
         assert objects(origin.s3, real) == {"direct": b"real"}
         with pytest.raises(HadoopError, match="AccessDenied.*not writable|AccessDenied.*read-only"):
@@ -69,6 +69,13 @@ def test_an_alluxio_namespace(origin, bucket, stored, make_larder, tmp_path, ver
         before = int(*call("bytes-read", MASTER + "/"))
         call("read", f"{MASTER}/after")
         assert int(*call("bytes-read", MASTER + "/")) - before == 5
+
+
+def test_larders_own_nested_mounts(origin, bucket, stored, make_larder, tmp_path):
+    config = mount(f"s3://{bucket}/top", "/", writable=True) + mount(f"s3://{bucket}/logs", "/data/all logs", writable=True)
+    (larder := make_larder({}, config=config)).start()
+    with hadoop(tmp_path, settings(larder, "alluxio", **{"larder-root": "alluxio:///"})) as call:
+        mount_points_lose_nothing(call, stored, lambda key: origin.s3.put_object(Bucket=bucket, Key=key, Body=b"hidden"))
 
 
 def paths_come_back_as_asked(call, stored):
@@ -98,12 +105,12 @@ def paths_come_back_as_asked(call, stored):
     assert call("delete", f"{MASTER}/t") == ["true"]
 
 
-def mount_points_lose_nothing(call, stored):
+def mount_points_lose_nothing(call, stored, hide):
     data, logs = f"{MASTER}/data", f"{MASTER}/data/all logs"
     assert call("list", f"{MASTER}/") == [f"{data}/"]
     call("write", f"{logs}/d/1", "log")
     call("write", f"{data}/f", "file")
-    call("write", "larder://top/data/all logs/hidden", "hidden")
+    hide("top/data/all logs/hidden")
     for listing in ("list", "iterate", "located", "context-list"):
         assert call(listing, data) == [f"{logs}/", f"{data}/f"]
     assert call("files", f"{MASTER}/") == [f"{logs}/d/1", f"{data}/f"]

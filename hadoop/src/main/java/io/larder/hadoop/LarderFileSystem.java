@@ -185,7 +185,8 @@ public final class LarderFileSystem extends ForwardingFileSystem {
     public boolean delete(Path path, boolean recursive) throws IOException {
         Path qualified = makeQualified(path);
         // S3A has its own rules for the root of a file system, and deletes nothing there.
-        if (hasMountsBelow(path) || !qualified.isRoot() && holdsMountPoint(qualified)) {
+        if (hasMountsBelow(path) || !qualified.isRoot() && (holdsMountPoint(qualified)
+                || new NestedMounts(router, qualified).holdsMountPoint(qualified))) {
             throw new PathIOException(qualified.toString(), "cannot delete a Larder mount point"
                 + " or a directory that contains one; delete the entries inside it instead");
         }
@@ -200,11 +201,12 @@ public final class LarderFileSystem extends ForwardingFileSystem {
     @Override
     public boolean rename(Path source, Path destination) throws IOException {
         Path target = makeQualified(destination);
-        if (holdsMountPoint(target)) {
+        NestedMounts nested = new NestedMounts(router, target);
+        if (holdsMountPoint(target) || nested.holdsMountPoint(target)) {
             // It is a directory, so the source moves into it.
             target = Route.child(target, makeQualified(source).getName());
         }
-        Route to = checkRename(source, target);
+        Route to = checkRename(source, target, nested);
         Route from = route(source);
         Route.Call<Boolean> rename = (fs, inner) -> fs.rename(inner, to.inner);
         if (!to.isMounted()) {
@@ -220,7 +222,8 @@ public final class LarderFileSystem extends ForwardingFileSystem {
     protected void rename(Path source, Path destination, Options.Rename... options)
             throws IOException {
         // Checks first, because an overwriting rename begins by deleting the destination.
-        Route to = checkRename(source, destination);
+        Route to = checkRename(source, destination,
+            new NestedMounts(router, makeQualified(destination)));
         Route from = route(source);
         Route.Call<Boolean> rename = (fs, inner) -> {
             new ProtectedCalls(fs).move(inner, to.inner, options);
@@ -239,16 +242,19 @@ public final class LarderFileSystem extends ForwardingFileSystem {
     }
 
     /** Returns the destination's route, if one file system can do the rename. */
-    private Route checkRename(Path source, Path destination) throws IOException {
+    private Route checkRename(Path source, Path destination, NestedMounts nested)
+            throws IOException {
         String problem = "cannot rename to " + makeQualified(destination) + ": ";
         for (Path path : Arrays.asList(makeQualified(source), makeQualified(destination))) {
-            if (holdsMountPoint(path)) {
+            if (holdsMountPoint(path) || nested.holdsMountPoint(path)) {
                 throw new PathIOException(makeQualified(source).toString(), problem + path
                     + " is a Larder mount point or contains one; move the entries inside it");
             }
         }
         Route to = route(destination);
-        if (route(source).fs != to.fs) {
+        if (route(source).fs != to.fs
+                || !nested.mountPointOf(makeQualified(source))
+                    .equals(nested.mountPointOf(to.outer))) {
             throw new PathIOException(makeQualified(source).toString(), problem
                 + "the paths are not in the same Larder mount; copy and then delete instead");
         }
