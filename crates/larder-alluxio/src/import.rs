@@ -8,6 +8,7 @@ use toml::Value;
 
 use crate::{
     caches::{self, CacheDirectory},
+    fuse,
     input::Input,
     mount_table::{self, MountEntry},
     mounts::{self, TranslatedMount},
@@ -21,7 +22,7 @@ use crate::{
 const CONFIG_FILE: &str = "larder.toml";
 const HADOOP_FILE: &str = "larder-site.xml";
 const CREDENTIALS_FILE: &str = "larder-credentials";
-/// Stands for a hidden secret, so that the store refuses the mount until it is replaced.
+/// Stands for a hidden secret or an unknown store, so that the mount fails until it is replaced.
 const PLACEHOLDER: &str = "REPLACE_ME";
 /// What only Alluxio's workers or its journal may hold. Any user may have caused it, whatever the
 /// properties say.
@@ -127,7 +128,7 @@ pub fn import(
         "# Imported from Alluxio. Add a [cluster] table to run several nodes.\n".to_owned();
     mounts.iter().for_each(|mount| config += &import.add_mount(mount));
     import.add_file(HADOOP_FILE, &hadoop_properties(&mounts), false);
-    import.add_file(CONFIG_FILE, &(config + &cache_tables), false);
+    import.add_file(CONFIG_FILE, &(config + &cache_tables + &fuse::table(&site)?), false);
     import.report.not_imported = skipped_properties(&site, &entries);
     Ok(import)
 }
@@ -154,27 +155,35 @@ fn read_site(files: &[Input], warnings: &mut Vec<String>) -> Result<Site> {
 impl Import {
     /// Reports a mount and saves its credentials. Returns its part of the configuration.
     fn add_mount(&mut self, mount: &TranslatedMount<'_>) -> String {
-        let TranslatedMount { entry, name, store } = mount;
+        let TranslatedMount { entry, name, label, store } = mount;
         let point = &entry.mount_point;
         self.report.mounts.push(ReportedMount {
             mount_point: point.clone(),
-            name: name.clone(),
+            name: name.to_string(),
             uri: store.as_ref().map_or_else(|_| mounts::shown(&entry.ufs), |it| it.uri.clone()),
             error: store.as_ref().err().cloned(),
         });
         let Ok(store) = store else {
+            // Without a mount here, the store above would get the files of this directory.
+            let table = mounts::table(name, PLACEHOLDER, [].iter());
             return format!(
-                "\n# Alluxio's {point:?} was not imported. Name its mount \"{name}\".\n"
+                "\n# Not imported. Larder does not start until this has a store.\n{table}"
             );
         };
-        self.report.warnings.extend(store.warning.map(|it| format!("mount {name}: {it}")));
-        let credentials = store.credentials.as_ref().map(|it| self.add_credentials(name, it));
+        self.report.warnings.extend(store.warning.map(|it| format!("mount {point}: {it}")));
+        let credentials =
+            store.credentials.as_ref().map(|it| self.add_credentials(point, label, it));
         let settings = store.settings.iter().chain(credentials.iter().flatten());
-        format!("\n# Alluxio's {point:?}\n{}", mounts::table(name, &store.uri, settings))
+        format!("\n{}", mounts::table(name, &store.uri, settings))
     }
 
     /// Adds the secrets of a mount to a file, and returns the settings that refer to them.
-    fn add_credentials(&mut self, mount: &str, it: &Credentials) -> Vec<(&'static str, Value)> {
+    fn add_credentials(
+        &mut self,
+        point: &str,
+        label: &str,
+        it: &Credentials,
+    ) -> Vec<(&'static str, Value)> {
         let mut is_complete = true;
         let mut reveal = |secret: &Option<String>| {
             is_complete &= secret.is_some();
@@ -185,19 +194,19 @@ impl Import {
                 let access = reveal(access_key);
                 let secret = reveal(secret_key);
                 let content = format!(
-                    "[{mount}]\naws_access_key_id = {access}\naws_secret_access_key = {secret}\n\n"
+                    "[{label}]\naws_access_key_id = {access}\naws_secret_access_key = {secret}\n\n"
                 );
-                (CREDENTIALS_FILE.to_owned(), content, Some(("profile", mount.into())))
+                (CREDENTIALS_FILE.to_owned(), content, Some(("profile", label.into())))
             }
             // A connection string is a whole file.
             Credentials::AzureKey { account, key } => {
                 let content = format!("AccountName={account};AccountKey={}\n", reveal(key));
-                (format!("{CREDENTIALS_FILE}.{mount}"), content, None)
+                (format!("{CREDENTIALS_FILE}.{label}"), content, None)
             }
         };
         if !is_complete {
             self.report.warnings.push(format!(
-                "mount {mount}: its credentials are masked, incomplete or defined elsewhere; \
+                "mount {point}: its credentials are masked, incomplete or defined elsewhere; \
                  replace {PLACEHOLDER} in {file}"
             ));
         }
@@ -224,8 +233,7 @@ fn cache_table(cache: &CacheDirectory) -> String {
     format!("\n[[cache]]\npath = {path}\n{}", size.unwrap_or_default())
 }
 
-/// Formats the settings of Larder's Hadoop jar. A mount that was not imported is mapped too: its
-/// paths must fail, not resolve to the store of the mount above it.
+/// Formats the settings of Larder's Hadoop jar, which learns the mount points from Larder.
 fn hadoop_properties(mounts: &[TranslatedMount<'_>]) -> String {
     let property = |name: &str, value: &str| {
         format!(
@@ -238,15 +246,17 @@ fn hadoop_properties(mounts: &[TranslatedMount<'_>]) -> String {
     xml += &property("fs.alluxio.impl", "io.larder.hadoop.LarderFileSystem");
     xml += &property("fs.AbstractFileSystem.alluxio.impl", "io.larder.hadoop.LarderFs");
     xml += &property("fs.larder.endpoint", "http://127.0.0.1:9710");
-    for TranslatedMount { entry, name, store } in mounts {
-        let mut uris = format!("alluxio://{}", utf8_percent_encode(&entry.mount_point, ENCODED));
+    xml += &property("fs.larder.mount.larder-root", "alluxio:///");
+    for TranslatedMount { entry, name, store, .. } in mounts {
         // Takes effect only if the user also gives the store's scheme to the jar.
         let is_hadoop = ["hdfs:", "gs:", "abfs", "wasb"].iter().any(|it| entry.ufs.starts_with(it));
-        if is_hadoop && store.is_ok() {
-            uris.push(',');
-            uris.extend(utf8_percent_encode(&entry.ufs, ENCODED));
+        let has_inner = |it: &TranslatedMount<'_>| {
+            it.name != *name && it.name.directory().starts_with(&name.directory())
+        };
+        if is_hadoop && store.is_ok() && name.is_plain() && !mounts.iter().any(has_inner) {
+            let uri = utf8_percent_encode(&entry.ufs, ENCODED).to_string();
+            xml += &property(&format!("fs.larder.mount.{name}"), &uri);
         }
-        xml += &property(&format!("fs.larder.mount.{name}"), &uris);
     }
     xml + "</configuration>\n"
 }

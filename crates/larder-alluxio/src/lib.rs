@@ -7,6 +7,7 @@
 //! request. Messages never contain the value of a property that may be a secret.
 
 mod caches;
+mod fuse;
 mod import;
 mod input;
 mod mount_table;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use larder_core::{Error, Result};
+use larder_core::{Error, MountName, Result};
 use larder_ufs::location::{canonical, redact_credentials};
 use toml::Value;
 
@@ -20,13 +20,16 @@ const ROOT_UFS: &str = "alluxio.master.mount.table.root.ufs";
 /// The root of Alluxio 3, which has no master to ask.
 const ROOT_UFS_3: &str = "alluxio.dora.client.ufs.root";
 const ROOT_READ_ONLY: &str = "alluxio.master.mount.table.root.readonly";
-/// Leaves room for a suffix within the 63 characters of a mount name.
-const NAME_LENGTH_MAX: usize = 56;
+/// Keeps the name of a credentials file short.
+const LABEL_LENGTH_MAX: usize = 56;
 
 /// The translation of one of Alluxio's mounts.
 pub(crate) struct TranslatedMount<'a> {
     pub(crate) entry: &'a MountEntry,
-    pub(crate) name: String,
+    /// The mount's name, which is its mount point.
+    pub(crate) name: MountName,
+    /// Stands for the mount in the names of profiles and files.
+    pub(crate) label: String,
     /// The store, or the reason why Larder cannot mount it.
     pub(crate) store: Result<Store, String>,
 }
@@ -64,11 +67,12 @@ pub(crate) fn translate<'a>(
     entries: &'a [MountEntry],
     check: Validator,
 ) -> Result<Vec<TranslatedMount<'a>>> {
-    let mut names = BTreeSet::new();
+    let mut labels = BTreeSet::new();
     let mut mounts = Vec::new();
     for entry in entries {
         let scope = site.mount_scope(&entry.mount_point, &entry.options);
-        let name = unique_name(&entry.mount_point, &mut names);
+        let name = MountName::new(&entry.mount_point)?;
+        let label = unique_label(&entry.mount_point, &mut labels);
         let store = match stores::translate(&entry.ufs, &scope)? {
             Some(mut store) => {
                 if !entry.is_read_only && !store.is_read_only {
@@ -84,7 +88,7 @@ pub(crate) fn translate<'a>(
         if store.is_ok() {
             scope.commit();
         }
-        mounts.push(TranslatedMount { entry, name, store });
+        mounts.push(TranslatedMount { entry, name, label, store });
     }
     Ok(mounts)
 }
@@ -99,15 +103,14 @@ fn freshness(site: &Site, entry: &MountEntry) -> Result<Option<Value>> {
     Ok(Some(if millis == 0 { "always".into() } else { format_millis(millis).into() }))
 }
 
-/// Derives a name that is also valid as a bucket for S3 clients: `/Data/logs` gives `data-logs`.
-fn unique_name(mount_point: &str, taken: &mut BTreeSet<String>) -> String {
+/// Derives a word for a mount point: `/Data/logs` gives `data-logs`.
+fn unique_label(mount_point: &str, taken: &mut BTreeSet<String>) -> String {
     let words = mount_point.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
     let mut joined = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
-    joined.truncate(NAME_LENGTH_MAX);
+    joined.truncate(LABEL_LENGTH_MAX);
     let base = match joined.trim_end_matches('-') {
         _ if mount_point == "/" => "root".to_owned(),
         "" => "mount".to_owned(),
-        short if short.len() < 3 => format!("{short}-mount"),
         name => name.to_owned(),
     };
     let mut name = base.clone();
@@ -120,7 +123,7 @@ fn unique_name(mount_point: &str, taken: &mut BTreeSet<String>) -> String {
 }
 
 /// Checks the mount as `larder config check` would, except for its credentials.
-fn validate(name: &str, mut store: Store, check: Validator) -> Result<Store, String> {
+fn validate(name: &MountName, mut store: Store, check: Validator) -> Result<Store, String> {
     let endpoints = store.settings.iter().filter(|(name, _)| *name == "endpoint");
     let is_secret = |address: &str| !store.uri.starts_with("file:") && shown(address) != address;
     if endpoints.filter_map(|(_, value)| value.as_str()).chain([store.uri.as_str()]).any(is_secret)
@@ -137,12 +140,13 @@ fn validate(name: &str, mut store: Store, check: Validator) -> Result<Store, Str
 
 /// Formats a `[[mount]]` table.
 pub(crate) fn table<'a>(
-    name: &str,
+    name: &MountName,
     uri: &str,
     settings: impl Iterator<Item = &'a (&'static str, Value)>,
 ) -> String {
     let lines: Vec<_> = settings.map(|(key, value)| format!("{key} = {value}\n")).collect();
-    format!("[[mount]]\nname = \"{name}\"\nuri = {}\n{}", Value::from(uri), lines.concat())
+    let (name, uri) = (Value::from(name.as_str()), Value::from(uri));
+    format!("[[mount]]\nname = {name}\nuri = {uri}\n{}", lines.concat())
 }
 
 /// Returns an address without its password and query.

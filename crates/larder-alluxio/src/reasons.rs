@@ -25,7 +25,10 @@ const REASONS: &[(&[&str], &str)] = &[
     (&["oauth2"], "set AZURE_TENANT_ID, AZURE_CLIENT_ID and AZURE_CLIENT_SECRET for Larder"),
     (&["s3.proxy."], "set HTTPS_PROXY or HTTP_PROXY for Larder"),
     (&[".security.", "inherit.acl"], "access is granted by keys and policies; see `larder keys`"),
-    (&[".fuse."], "set fuse.mountpoint; each mount is a directory below it"),
+    (
+        &[".fuse."],
+        "the [fuse] table mounts the whole namespace; bind-mount a part of it, or read-only",
+    ),
     (&[".client.cache."], "Larder has no cache in the client; run a node on that machine"),
     (
         &["dirs.path", "dirs.quota", "ramdisk.size", "memory.size", "store.dirs", "store.sizes"],

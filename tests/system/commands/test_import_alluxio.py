@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`larder config import-alluxio`. Every configuration that it writes must pass `config check`."""
+"""`larder config import-alluxio`. Every complete configuration that it writes must pass `config check`."""
 
 import configparser
 import json
@@ -87,7 +87,7 @@ class Imported:
         if code == 2:
             return
         checked = larder("config", "check", self.out / "larder.toml")
-        assert checked.returncode == 0, checked.stderr
+        assert checked.returncode == (2 if code else 0), checked.stderr
         text = (self.out / "larder.toml").read_text()
         assert "SECRET" not in text + (self.out / "larder-site.xml").read_text()
         self.config = tomllib.loads(text)
@@ -103,30 +103,42 @@ class Imported:
 def test_mounts_caches_and_hadoop_properties(tmp_path):
     imported = Imported(tmp_path, SITE, TABLE)
     mounts = imported.mounts
-    assert mounts["root"] == {
-        "name": "root", "uri": "s3://lake/café", "endpoint": "http://127.0.0.1:9000",
+    assert mounts["/"] == {
+        "name": "/", "uri": "s3://lake/café", "endpoint": "http://127.0.0.1:9000",
         "region": "eu-1", "addressing": "path", "writable": True, "freshness": "90s",
         "credentials_file": "larder-credentials", "profile": "root",
     }
     assert mounts["data-logs"]["endpoint"] == "https://127.0.0.1:9001"
-    assert mounts["data-logs-2"]["freshness"] == "always"
-    assert "writable" not in mounts["data-logs-2"]
-    assert mounts["wh-mount"]["uri"] == "hdfs://127.0.0.1:8020/warehouse"
+    assert mounts["/data/Logs"]["freshness"] == "always"
+    assert "writable" not in mounts["/data/Logs"]
+    assert mounts["wh"]["uri"] == "hdfs://127.0.0.1:8020/warehouse"
     assert mounts["azure"]["uri"] == "abfss://box@acme.blob.core.windows.net/p"
     assert (mounts["oss"]["uri"], mounts["oss"]["addressing"]) == ("s3://ali/p", "virtual")
-    assert mounts["a-b-c-on-d"]["uri"] == "file:///srv/on (old)"
+    assert mounts["/a, b & ${c} on d"]["uri"] == "file:///srv/on (old)"
     assert imported.caches == [
         ("/mnt/a/larder", "1536MiB"), ("/mnt/b/larder", "100GiB"), ("/mnt/c/larder", "100GiB"),
         ("/hdd/larder", "2TiB"),
     ]
     assert imported.hadoop["fs.alluxio.impl"] == "io.larder.hadoop.LarderFileSystem"
-    for name, uris in {
-        "root": "alluxio:///",
-        "data-logs-2": "alluxio:///data/Logs",
-        "wh-mount": "alluxio:///wh,hdfs://127.0.0.1:8020/warehouse",
-        "a-b-c-on-d": "alluxio:///a%2C%20b%20%26%20%24%7Bc%7D%20on%20d",
-    }.items():
-        assert imported.hadoop[f"fs.larder.mount.{name}"] == uris
+    assert {name: uris for name, uris in imported.hadoop.items() if name.startswith("fs.larder.mount.")} == {
+        "fs.larder.mount.larder-root": "alluxio:///",
+        "fs.larder.mount.wh": "hdfs://127.0.0.1:8020/warehouse",
+        "fs.larder.mount.google": "gs://acme/x",
+        "fs.larder.mount.azure": "wasbs://box@acme.blob.core.windows.net/p",
+    }
+
+
+@pytest.mark.parametrize(("site", "fuse"), [
+    ("alluxio.fuse.mount.point=/mnt/a", {"mountpoint": "/mnt/a"}),
+    ("alluxio.worker.fuse.mount.point=/mnt/b\nalluxio.worker.fuse.mount.options=direct_io, allow_other",
+     {"mountpoint": "/mnt/b", "allow_other": True}),
+    ("alluxio.fuse.mount.point=/mnt/a\nalluxio.fuse.mount.alluxio.path=/data", None),
+    ("alluxio.fuse.mount.point=/mnt/a\nalluxio.fuse.mount.options=ro", None),
+])
+def test_the_fuse_mount_is_imported_unless_it_would_allow_more(tmp_path, site, fuse):
+    imported = Imported(tmp_path, MINIMAL + site)
+    assert imported.config.get("fuse") == fuse
+    assert ("fuse.mount.point" in imported.stdout) == (fuse is None)
 
 
 def test_secrets_go_to_private_files_and_the_rest_is_named(tmp_path):
@@ -202,25 +214,23 @@ def test_root_flags_and_amazon_endpoints(tmp_path):
     encrypted = "alluxio.underfs.s3a.server.side.encryption.enabled=true"
     table = entry("s3://lake", "/") + entry("s3://sse", "/sse", encrypted)
     imported = Imported(tmp_path, site, table)
-    root = imported.mounts["root"]
+    root = imported.mounts["/"]
     assert "writable" not in root and "freshness" not in root
     assert (root["endpoint"], root["region"]) == ("https://s3.eu-west-1.amazonaws.com", "eu-west-1")
     assert imported.mounts["sse"]["write_headers"] == {"x-amz-server-side-encryption": "AES256"}
     assert f"site:2: {SYNC}: " in imported.stdout and "REPLACE_ME" in imported.stderr
 
 
-def test_unsupported_mounts_are_named_and_stay_mapped(tmp_path):
+def test_unsupported_mounts_are_named_and_keep_their_paths_from_the_outer_store(tmp_path):
     unsupported = {
         "swift": "swift://box/x", "keys": "s3a://id:a/SECRET@lake/x", "ali": "oss://no-endpoint",
         "short": "s3://x",
     }
     table = "".join(entry(ufs, f"/{name}") for name, ufs in unsupported.items())
     imported = Imported(tmp_path, MINIMAL, table, code=1)
-    assert list(imported.mounts) == ["root"]
+    assert {name: it["uri"] for name, it in imported.mounts.items()} == {"/": "s3://lake", **dict.fromkeys(unsupported, "REPLACE_ME")}
     assert "/swift (swift://box/x) was NOT imported" in imported.stdout
     assert "4 mounts could not be imported" in imported.stderr
-    for name in unsupported:
-        assert imported.hadoop[f"fs.larder.mount.{name}"] == f"alluxio:///{name}"
 
 
 @pytest.mark.parametrize(("site", "table", "message"), [
@@ -281,12 +291,12 @@ def test_larder_reads_and_writes_with_the_imported_configuration(tmp_path, minio
     environment = {**wrong, "LARDER_CONFIG": imported.out / "larder.toml"}
     node = larder_on(minio, {}, environment=environment)
     node.start()
-    assert node.s3.get_object(Bucket="root", Key="a")["Body"].read() == b"in the root"
-    assert node.s3.get_object(Bucket="x-logs", Key="b")["Body"].read() == b"nested"
-    node.s3.put_object(Bucket="root", Key="new", Body=b"written")
+    assert node.s3.get_object(Bucket="larder-root", Key="a")["Body"].read() == b"in the root"
+    assert node.s3.get_object(Bucket="x", Key="logs/b")["Body"].read() == b"nested"
+    node.s3.put_object(Bucket="larder-root", Key="new", Body=b"written")
     assert minio.s3.get_object(Bucket=bucket, Key="root/new")["Body"].read() == b"written"
     with pytest.raises(node.s3.exceptions.ClientError, match="AccessDenied"):
-        node.s3.put_object(Bucket="x-logs", Key="new", Body=b"refused")
+        node.s3.put_object(Bucket="x", Key="logs/new", Body=b"refused")
 
 
 def random_properties(generator):
@@ -322,7 +332,7 @@ def test_properties_parse_as_in_java(tmp_path):
     for file, expected in zip(files, of_java, strict=True):
         imported = Imported(tmp_path / file.stem, file.read_bytes().decode("latin-1").encode(), None, "--json")
         values = "".join(f"<{expected.pop(f'k.{number}')}>" for number in range(8))
-        assert imported.mounts["root"]["uri"] == f"s3://lake/{values}", file
+        assert imported.mounts["/"]["uri"] == f"s3://lake/{values}", file
         skipped = json.loads(imported.stdout)["not_imported"]
         others = {it["property"] for it in skipped if "overrides" not in it["reason"]}
         assert others == expected.keys() - {ROOT_UFS}, file

@@ -79,7 +79,7 @@ fn write(directory: &Path, file: &OutputFile) -> CliResult {
 fn text(report: &Report, paths: &[String]) -> String {
     let mut lines = vec!["Mounts:".to_owned()];
     lines.extend(report.mounts.iter().map(|it| match &it.error {
-        None => format!("  {} is the mount {} ({})", it.mount_point, it.name, it.uri),
+        None => format!("  {} ({})", it.mount_point, it.uri),
         Some(why) => format!("  {} ({}) was NOT imported: {why}", it.mount_point, it.uri),
     }));
     if !report.not_imported.is_empty() {
