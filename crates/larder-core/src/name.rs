@@ -57,11 +57,13 @@ impl MountName {
             return Ok(Self(name.into()));
         };
         let bare = path.strip_suffix('/').unwrap_or(path);
-        let is_valid = |it: &str| !matches!(it, "" | "." | "..") && !it.contains(char::is_control);
+        let reserved = ["", ".", "..", path::SNAPSHOTS.trim_end_matches('/')];
+        let is_valid = |it: &str| !reserved.contains(&it) && !it.contains(char::is_control);
         if bare.len() > POINT_LENGTH_MAX || !(path.is_empty() || bare.split('/').all(is_valid)) {
             return Err(Error::invalid(format!(
                 "{name:?} is not a mount point; use at most {POINT_LENGTH_MAX} bytes, without \
-                 `.`, `..`, `//` or control characters"
+                 `.`, `..`, `//`, control characters or {}",
+                path::SNAPSHOTS
             )));
         }
         Ok(Self(if is_plain(bare) { bare } else { &name[..=bare.len()] }.into()))
@@ -184,6 +186,11 @@ impl SnapshotName {
     /// so `text` may be a pattern.
     pub fn encode_user_input(text: &str) -> String {
         text.replacen(USER_SEPARATOR, SEPARATOR, 1)
+    }
+
+    /// Rewrites a snapshot's mount name as `ORIGIN@LABEL`.
+    pub fn decode_for_user(text: &str) -> Option<String> {
+        split(text).map(|(origin, label)| format!("{origin}{USER_SEPARATOR}{label}"))
     }
 }
 

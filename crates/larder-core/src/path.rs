@@ -22,6 +22,10 @@ const VERSION_ID_MAX: usize = 512;
 /// clients that use a named access key can't access it.
 pub const SNAPSHOTS: &str = ".snapshots-of-larder/";
 
+/// The bucket that is `/` itself, while a mount is there. No other reaches the files directly in
+/// `/`, and a rename between two buckets is none to a client.
+pub const ROOT_BUCKET: &str = "larder-root";
+
 /// Returns the snapshot directory that contains `key`, at any depth: the prefix of `key` up to and
 /// including [`SNAPSHOTS`].
 pub fn snapshot_folder(key: &str) -> Option<&str> {

@@ -18,9 +18,9 @@ use std::{
 };
 
 use futures::FutureExt;
-use larder_client::{Filesystem, MountRecord};
+use larder_client::{Filesystem, MountRecord, directory};
 use larder_cluster::MountPeers;
-use larder_core::{Error, MountName, Result, TaskKind};
+use larder_core::{Error, Key, MountName, Path, Result, TaskKind};
 use larder_replication::{ReplicatedMap, Replicator};
 use larder_ufs::mount::StoreContext;
 use larder_worker::{OpenedMount, Worker};
@@ -60,8 +60,9 @@ pub trait UnfinishedWork: Send + Sync {
     /// Returns the id of a job that has not ended and works in `mount`.
     fn job_in(&self, mount: &MountRecord) -> Option<String>;
 
-    /// Returns the path of a file in `mount` that is being written or waits for its upload. Blocks.
-    fn pending_file(&self, mount: &MountName) -> Option<String>;
+    /// Returns a file of the directory's own mount in `directory` that is being written or waits
+    /// for its upload. Blocks.
+    fn pending_file(&self, directory: &Path) -> Option<Path>;
 }
 
 /// The definitions of this node's mounts, from all sources.
@@ -290,6 +291,9 @@ impl MountRegistry {
         if let Err(job) = self.check_no_job(&self.moves(name, tested.as_ref())) {
             return (before.cloned(), Some(job));
         }
+        if let Err(upload) = self.check_no_upload(wanted.as_ref().and(self.hidden_by(name))) {
+            return (before.cloned(), Some(upload));
+        }
         match wanted.as_ref().map(|it| self.opener.open(it)).transpose() {
             Ok(after) => (after, None),
             Err(error) => {
@@ -307,7 +311,21 @@ impl MountRegistry {
         self.check_no_job(&moves)?;
         let stays_writable = after.is_some_and(|it| it.definition.mount.writable);
         let mounts = if stays_writable { moves } else { self.mounts_of(name) };
-        match block_in_place(|| mounts.iter().find_map(|it| self.work.pending_file(&it.name))) {
+        self.check_no_upload(mounts.into_iter().map(|it| directory::root(it.name)))?;
+        self.check_no_upload(after.and_then(|_| self.hidden_by(name)))
+    }
+
+    /// Returns the name in an outer mount that a new mount called `name` would hide.
+    fn hidden_by(&self, name: &str) -> Option<Path> {
+        let points = self.filesystem().mount_points();
+        let path = points.resolve(&MountName::new(name).ok()?.directory()).ok()?;
+        let key = Key::new(path.key.as_str().strip_suffix('/')?).ok()?;
+        Some(Path::new(path.mount, key))
+    }
+
+    fn check_no_upload(&self, directories: impl IntoIterator<Item = Path>) -> Result<()> {
+        let pending = |it: Path| block_in_place(|| self.work.pending_file(&it));
+        match directories.into_iter().find_map(pending) {
             Some(path) => Err(Error::not_empty(format!(
                 "{path} is being written or waits for its upload; let that finish (see `larder \
                  status --verbose`)"

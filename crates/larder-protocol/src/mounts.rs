@@ -141,8 +141,8 @@ impl MountRecord {
                 format!("mount '{name}' is read-only, because its store is; write to another mount")
             }
             StoreKind::Directory | StoreKind::Objects | StoreKind::Hdfs => format!(
-                "mount '{name}' is read-only; start Larder with --writable {name}, or set \
-                 writable = true in its [[mount]]"
+                "mount '{name}' is read-only; start Larder with --writable {name}, set \
+                 writable = true in its [[mount]], or run `larder mount set {name} --writable`"
             ),
         }))
     }

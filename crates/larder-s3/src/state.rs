@@ -186,7 +186,9 @@ impl S3State {
     /// Maps the error of an object request to an S3 error, and logs it if it needs attention.
     pub(crate) fn object_error(&self, path: &Path, error: &Error) -> ErrorReply {
         if error.kind() == ErrorKind::NotFound {
-            if let Err(no_bucket) = self.mount_of(path.mount.as_str()) {
+            if let Err(no_bucket) = self.mount_of(path.mount.as_str())
+                && self.filesystem.mount_points().below(&path.mount.directory()).is_empty()
+            {
                 return no_bucket;
             }
             return ErrorReply::from_error(error).with("Key", path.key.name());

@@ -4,13 +4,10 @@
 //! A bucket is a top-level directory. It may be a mount, lie in a mount at `/`, or have mounts
 //! inside. So a client's key and the mount's key can differ in how they begin.
 
+pub(crate) use larder_core::path::ROOT_BUCKET;
 use larder_core::{Key, MountName, MountPoints, Path, Result};
 
 use crate::{error::ErrorReply, state::S3State};
-
-/// The bucket that is `/` itself, while a mount is there. No other reaches the files directly in
-/// `/`, and a rename between two buckets is none to a client.
-pub(crate) const ROOT_BUCKET: &str = "larder-root";
 
 /// The mount of a request whose bucket is not simply that mount.
 #[derive(Debug, Clone)]

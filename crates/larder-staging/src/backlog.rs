@@ -12,7 +12,7 @@ use std::{
 };
 
 use larder_client::waiting::{WaitingFile, WaitingReport, WaitingState, WaitingUpload};
-use larder_core::{MountName, UnixMillis};
+use larder_core::{Path, UnixMillis};
 use larder_multipart::uploads_in;
 use parking_lot::RwLock;
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
@@ -73,24 +73,18 @@ impl StagingBacklog {
         staging_directories(&self.staging).into_iter().map(area).collect()
     }
 
-    /// Returns a file that is being written to `mount` or waits for its upload, if there is one.
-    /// Blocks on the disk.
-    pub fn pending_file(&self, mount: &MountName) -> Option<String> {
-        let written = self.areas().into_iter().find_map(|area| {
-            let paths: Vec<String> = match &area.drafts {
-                Some(drafts) => {
-                    let active = drafts.all().into_iter().filter(|draft| draft.is_active());
-                    let names = drafts.staging.names.waiting().into_iter().filter_map(|it| it.path);
-                    active.map(|draft| draft.path().to_string()).chain(names).collect()
-                }
-                None => records_in(&area.directory).filter_map(|file| file.path).collect(),
-            };
-            paths.into_iter().find(|path| path.starts_with(&mount.directory()))
+    /// Returns a file in `directory` that is being written or waits for its upload, if there is
+    /// one. The files of inner mounts don't count. Blocks on the disk.
+    pub fn pending_file(&self, directory: &Path) -> Option<Path> {
+        let written = self.areas().into_iter().flat_map(|area| match &area.drafts {
+            Some(drafts) => {
+                let active = drafts.all().into_iter().filter(|draft| draft.is_active());
+                Vec::from_iter(active.map(|it| it.path()).chain(drafts.staging.names.paths()))
+            }
+            None => records_in(&area.directory).map(|(path, _)| path).collect(),
         });
-        written.or_else(|| {
-            let mut uploads = uploads_in(&self.uploads).into_iter();
-            uploads.find(|upload| upload.path.mount == *mount).map(|it| it.path.to_string())
-        })
+        let uploads = uploads_in(&self.uploads).into_iter().map(|upload| upload.path);
+        written.chain(uploads).find(|path| directory.covers(path))
     }
 
     /// Returns the current backlog, or `None` if the disk does not respond in time.
@@ -122,7 +116,8 @@ fn add_files(report: &mut WaitingReport, StagingArea { directory: staging, draft
             drafts.staging.names.waiting().into_iter().for_each(|it| report.files.add_file(it));
         }
         None => {
-            records_in(staging).chain(left_names(staging)).for_each(|it| report.files.add_file(it));
+            let files = records_in(staging).map(|(_, file)| file).chain(left_names(staging));
+            files.for_each(|it| report.files.add_file(it));
         }
     }
     for file in list_kept(staging) {

@@ -58,7 +58,7 @@ impl StagingArea {
             .filter(|it| it.is_open() || !it.is_saved())
             .map(|it| it.path())
             .collect();
-        written.extend(records_in(&self.directory).filter_map(|it| it.path?.parse().ok()));
+        written.extend(records_in(&self.directory).map(|(path, _)| path));
         // A kept file's note contains its name and outlives it, so remove orphaned notes.
         sweep_kept_in(&self.directory);
         written.extend(left_names(&self.directory).filter_map(|it| it.path?.parse().ok()));

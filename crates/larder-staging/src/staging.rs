@@ -317,7 +317,7 @@ pub(crate) fn read_boot_id() -> String {
 }
 
 /// Returns the staged files that are waiting for a mount to recover them.
-pub(crate) fn records_in(directory: &LocalPath) -> impl Iterator<Item = WaitingFile> {
+pub(crate) fn records_in(directory: &LocalPath) -> impl Iterator<Item = (Path, WaitingFile)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| {
         let record_path = entry.path();
@@ -327,7 +327,8 @@ pub(crate) fn records_in(directory: &LocalPath) -> impl Iterator<Item = WaitingF
         let record: DraftRecord = serde_json::from_slice(&fs::read(&record_path).ok()?).ok()?;
         let bytes = fs::metadata(record_path.with_extension("")).ok()?;
         let left = WaitingFile::new(bytes.len(), bytes.modified().ok(), WaitingState::Left);
-        Some(WaitingFile { path: Some(record.path.to_string()), ..left })
+        let file = WaitingFile { path: Some(record.path.to_string()), ..left };
+        Some((record.path, file))
     })
 }
 

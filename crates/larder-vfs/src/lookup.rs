@@ -228,8 +228,7 @@ impl Vfs {
                 return Err(abandoned());
             }
             Inode::File(path, _) | Inode::Directory(path)
-                if link == Link::Relocated
-                    || self.namespace.filesystem.mount(&path.mount).is_err() =>
+                if link == Link::Relocated || !self.namespace.filesystem.may_exist(path) =>
             {
                 return Err(unmounted());
             }

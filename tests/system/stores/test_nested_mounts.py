@@ -131,6 +131,8 @@ def test_a_write_reaches_the_innermost_mount_or_fails(site):
     assert errno_of((site.top / "ref/x").write_text, "x") == "EROFS"
     assert code(site.s3.put_object, Bucket="larder-root", Key="ref/x", Body=b"x") == "AccessDenied"
     assert code(site.s3.put_object, Bucket="data", Key="logs", Body=b"x") == "InvalidArgument"
+    assert code(site.s3.put_object, Bucket="larder-root", Key="data", Body=b"x") == "InvalidArgument"
+    assert code(site.s3.copy_object, Bucket="data", Key="logs/2027", CopySource="data/logs/1") == "InvalidArgument"
     assert code(site.s3.put_object, Bucket="data", Key="logs/", Body=b"x") == "OperationAborted"
     assert site.stored("/data/logs") - set(INNER["/data/logs"]) == {"by-fuse", "by-s3", "copy", "a", "parts"}
     assert site.stored("/") - {*OUTER, *HIDDEN} == {"new", "b", "proj/f", "warehouse/parts"}
@@ -214,6 +216,42 @@ def test_a_policy_names_a_file_by_its_path_whatever_its_mount(site):
     team.put_object(Bucket="data", Key="logs/new", Body=b"")
     assert names(team, "list_objects_v2", Bucket="data", Delimiter="/", MaxKeys=9) == ["logs/"]
     assert code(team.get_object, Bucket="data", Key="a") == "AccessDenied"
+
+
+def test_a_deny_by_another_name_holds_or_is_refused(site, tmp_path):
+    site.larder.cli("snapshot", "create", "/data/logs", "v1", "--keep")
+    policy = lambda resource: [allow("s3:*", "*"), {"Effect": "Deny", "Action": "s3:*", "Resource": f"arn:aws:s3:::{resource}"}]
+    s3 = client(site.larder, give(site.larder, "ana", policy("data/logs@*")))
+    assert [code(s3.get_object, Bucket="data", Key=f"logs{it}/top") for it in ["", "@v1", "--v1"]] == [b"data/logs/top", "AccessDenied", "AccessDenied"]
+    (file := tmp_path / "policy").write_text(json.dumps({"Statement": policy("larder-root/a")}))
+    assert "leave out larder-root" in refusal(site.larder, "keys", "add", "bob", "--policy", file, "--allow-unknown-mounts")
+
+
+def test_the_directories_above_a_mount_exist_without_a_store(minio, larder_on, tmp_path):
+    (disk := tmp_path / "disk").mkdir(), (disk / "f").write_text("f")
+    config = "".join(mount(f"file://{disk}", it, writable=True) for it in ["/x/y/one", "/x/y/one/d/two"])
+    (larder := larder_on(minio, {}, config=config, fuse=tmp_path / "mnt")).start()
+    for _ in range(2):
+        assert files_below(larder.fuse) == {"x/y/one/f": "f", "x/y/one/d/two/f": "f"}
+        subprocess.run(["ls", "-lR", larder.fuse / "x"], check=True, capture_output=True)
+        subprocess.run(["stat", "--cached=never", larder.fuse / "x"], check=True, capture_output=True)
+    assert errno_of((larder.fuse / "x/y/new").touch) == errno_of((larder.fuse / "x/new").mkdir) == "EROFS"
+    assert code(larder.s3.get_object, Bucket="x", Key="y/none") == "NoSuchKey"
+    assert "--one-file-system" not in refusal(larder, "load", "/x")
+    assert "is not a mount point" in refusal(larder, "mount", "add", "/x/y/one/.snapshots-of-larder", f"file://{disk}")
+
+
+def test_no_mount_hides_a_file_that_the_store_lacks(site):
+    add = ["mount", "add", "/warehouse/t", f"file://{site.disk}"]
+    with open(site.top / "warehouse/t/new", "w", buffering=1) as file:
+        file.write("first\n")
+        assert "/warehouse/t/new is being written" in refusal(site.larder, *add)
+        site.larder.cli("mount", "add", "/warehouse/t/n", f"file://{site.disk}")
+    assert "warehouse/t/new" in site.stored("/")
+    with open(site.top / "data/logs/new", "w", buffering=1) as file:
+        file.write("in another mount\n")
+        site.larder.cli("mount", "add", "/data", f"file://{site.disk}", "--writable"), site.larder.cli("mount", "remove", "/data")
+    site.larder.cli(*add)
 
 
 def test_mounts_come_and_go_at_any_path_on_all_nodes(minio, larder_on, tmp_path):

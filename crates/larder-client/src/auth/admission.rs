@@ -93,7 +93,10 @@ impl Authorizer {
             | Effect::Write(key)
             | Effect::Part { key, .. }
             | Effect::Complete { key, .. } => one(Action::Write, key.as_str()),
-            Effect::Copy { key, .. } => one(Action::Remove, key.as_str()),
+            Effect::Copy { key, .. } => {
+                let access = one(Action::Remove, key.as_str())?;
+                self.check_not_hidden(Action::Copy, mount, key.as_str()).map(|()| access)
+            }
             Effect::PartCopy { .. } => one(Action::Write, ""),
             // A change without keys is the start of a multipart upload. Check it as a write.
             Effect::Change(keys) if keys.is_empty() => one(Action::Write, ""),
@@ -147,16 +150,22 @@ impl Authorizer {
         Ok(access)
     }
 
-    /// Keeps every call from what a store has at the path of an inner mount.
+    /// Keeps every call from what a store has at the path of an inner mount, and a file from taking
+    /// the name of a directory that leads to one.
     fn check_not_hidden(&self, action: Action, mount: &MountName, key: &str) -> Result<()> {
-        let Some(point) = self.mounts.nested_points().and_then(|it| it.hiding(mount, key)) else {
-            return Ok(());
-        };
-        let message = format!("{} is in the mount {}", mount.join(key), mount.join(point));
-        Err(match action.is_mutation() {
-            true => Error::invalid(message + "; write to that mount by a command of its own"),
-            false => Error::not_found(message),
-        })
+        let Some(points) = self.mounts.nested_points() else { return Ok(()) };
+        if let Some(point) = points.hiding(mount, key) {
+            let (path, point) = (mount.join(key), mount.join(point));
+            return Err(match action.is_mutation() {
+                true => Error::invalid(format!("{path} is in the mount {point}, not in {mount}")),
+                false => Error::not_found(format!("{path} does not exist")),
+            });
+        }
+        let creates = matches!(action, Action::Write | Action::Copy) && points.hides_some(mount);
+        match creates && !points.below(&(mount.join(key) + "/")).is_empty() {
+            true => Err(Error::invalid(format!("{} is a directory", mount.join(key)))),
+            false => Ok(()),
+        }
     }
 }
 

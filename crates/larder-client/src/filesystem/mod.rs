@@ -185,6 +185,11 @@ impl Filesystem {
         self.mounts.points()
     }
 
+    /// Returns whether the mount of `path` exists, or `path` is a directory above a mount.
+    pub fn may_exist(&self, path: &Path) -> bool {
+        self.mount(&path.mount).is_ok() || !self.mount_points().inside(path).is_empty()
+    }
+
     /// Like [`Self::mount_points`], but returns `None`, at no cost, if the first directory of
     /// every path is its mount.
     pub fn nested_mount_points(&self) -> Option<Arc<MountPoints>> {

@@ -24,13 +24,17 @@ pub(super) fn refuse_inner_mounts(filesystem: &Filesystem, spec: &JobSpec) -> Re
         | JobKind::Remove { path } => vec![path],
     };
     for name in listed.into_iter().filter(|it| !is_local(it)) {
-        let inner = filesystem.mount_points().inside(&filesystem.resolve(name)?);
+        let path = filesystem.resolve(name)?;
+        let inner = filesystem.mount_points().inside(&path);
         if !inner.is_empty() {
             let mut names = Vec::from_iter(inner.iter().take(NAMED_MAX).map(|it| it.directory()));
             names.extend((inner.len() > NAMED_MAX).then(|| "…".to_owned()));
+            let has_own_files = filesystem.mount(&path.mount).is_ok();
+            let flag =
+                if has_own_files { "add --one-file-system to leave them out, and " } else { "" };
             return Err(Error::invalid(format!(
-                "{name} has other mounts inside ({}), and a job works within one; add \
-                 --one-file-system to leave them out, and run the command for each that you want",
+                "{name} has other mounts inside ({}), and a job works within one; {flag}run the \
+                 command for each that you want",
                 names.join(", ")
             )));
         }

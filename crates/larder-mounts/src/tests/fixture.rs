@@ -234,8 +234,9 @@ impl UnfinishedWork for Work {
         (*self.job.lock().unwrap() == Some(mount.name.as_str())).then(|| "j1".to_owned())
     }
 
-    fn pending_file(&self, mount: &MountName) -> Option<String> {
-        (*self.upload.lock().unwrap() == Some(mount.as_str())).then(|| format!("/{mount}/draft"))
+    fn pending_file(&self, directory: &larder_core::Path) -> Option<larder_core::Path> {
+        let draft = format!("/{}/draft", (*self.upload.lock().unwrap())?).parse().unwrap();
+        directory.covers(&draft).then_some(draft)
     }
 }
 

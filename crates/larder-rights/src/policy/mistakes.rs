@@ -2,7 +2,7 @@
 //! Finds the parts of a valid policy that match nothing, such as a misspelt action, and says
 //! whether the policy then allows more than its author meant, or less.
 
-use larder_core::Result;
+use larder_core::{Result, path::ROOT_BUCKET};
 
 use super::{
     Pattern,
@@ -78,6 +78,7 @@ pub(super) fn find(text: &str, user: &str, mounts: &[&str]) -> Vec<Mistake> {
             let statement = Inspected::read(node, user)?;
             mistakes.extend(statement.unknown_actions());
             mistakes.extend(statement.unknown_resources(mounts));
+            mistakes.extend(statement.paths_in_root_bucket(mounts));
             mistakes.extend(statement.paths_with_dots());
             mistakes.extend(statement.mounts_without_their_files());
             mistakes.extend(statement.denials_of_no_request());
@@ -200,6 +201,22 @@ impl<'a> Inspected<'a> {
             message: format!("{location}: {text:?} matches no mount; {remedy}"),
         });
         mistakes.collect()
+    }
+
+    /// Finds the resources in the bucket that is `/`. No request is judged by that name.
+    fn paths_in_root_bucket(&self, mounts: &[&str]) -> impl Iterator<Item = Mistake> {
+        let has_root = mounts.contains(&"/");
+        let named = self.resources.iter().filter(move |item| {
+            let bucket = item.target.resource.as_ref().and_then(Pattern::literal_mount);
+            has_root && bucket == Some(ROOT_BUCKET)
+        });
+        named.map(|ResourceItem { location, text, .. }| Mistake {
+            consequence: self.consequence_of_void_resource(),
+            message: format!(
+                "{location}: {text:?} matches no file; name files by their paths, and leave out \
+                 {ROOT_BUCKET}"
+            ),
+        })
     }
 
     /// Finds the resources with a `.` or `..` segment. Requests for such paths are denied before

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 pub use admission::UnknownMounts;
 use condition::PolicyCondition;
-use larder_core::{UnixMillis, path};
+use larder_core::{SnapshotName, UnixMillis, path};
 pub(crate) use pattern::Pattern;
 
 use crate::RequestContext;
@@ -236,7 +236,10 @@ impl ResourceNames {
             }
         };
         let (sent, normalized) = spellings(request.mount);
-        let in_snapshot = snapshot.map(spellings).into_iter();
+        // Parsing has translated an `@` only in the first directory of a resource.
+        let is_deep = |it: &&str| it.rfind('/').is_some_and(|slash| slash > 0);
+        let as_typed = snapshot.filter(is_deep).and_then(SnapshotName::decode_for_user);
+        let in_snapshot = snapshot.into_iter().chain(as_typed.as_deref()).map(spellings);
         let in_snapshot = in_snapshot.flat_map(|(sent, other)| [sent].into_iter().chain(other));
         Self { sent, normalized, in_snapshot: in_snapshot.collect() }
     }

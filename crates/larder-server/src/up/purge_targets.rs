@@ -13,7 +13,7 @@ use larder_client::{
     MountRecord, UploadScope,
     rights::key_store::{CacheQuotas, PurgeResult, PurgeTarget},
 };
-use larder_core::{Error, Key, MountName, MountPoints, Path, Result, unblock};
+use larder_core::{Error, Key, MountPoints, Path, Result, unblock};
 use larder_jobs::Jobs;
 use larder_mounts::UnfinishedWork;
 use larder_overview::StatsRecorder;
@@ -103,8 +103,8 @@ impl UnfinishedWork for PurgeTargets {
         Some(report.job.id.to_string())
     }
 
-    fn pending_file(&self, mount: &MountName) -> Option<String> {
-        self.waiting.get()?.pending_file(mount)
+    fn pending_file(&self, directory: &Path) -> Option<Path> {
+        self.waiting.get()?.pending_file(directory)
     }
 }
 

@@ -96,6 +96,10 @@ impl QueuedNames {
         self.0.read().values().map(report).collect()
     }
 
+    pub(crate) fn paths(&self) -> Vec<Path> {
+        self.0.read().values().map(|it| it.record.path.clone()).collect()
+    }
+
     /// Returns the queue entries of the changes that `barrier` covers, with their queues.
     pub(super) fn covered_by(&self, barrier: &Barrier) -> Vec<(Arc<UploadQueue>, EntryId)> {
         let names = self.0.read();

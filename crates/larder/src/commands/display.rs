@@ -77,7 +77,7 @@ pub(super) fn daily_cost(it: &RevalidationCost) -> String {
 
 /// Returns the advice that ends a cost of revalidation.
 pub(super) fn end_of_revalidation(it: &RevalidationCost) -> String {
-    let path = shell_word(&sanitize(&it.path));
+    let path = shell_word(&sanitize(if it.path.is_empty() { "/" } else { &it.path }));
     if it.has_changed {
         return format!("files in {path} change; a longer freshness there would cost less");
     }
