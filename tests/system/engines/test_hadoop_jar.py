@@ -75,7 +75,8 @@ def test_larders_own_nested_mounts(origin, bucket, stored, make_larder, tmp_path
     config = mount(f"s3://{bucket}/top", "/", writable=True) + mount(f"s3://{bucket}/logs", "/data/all logs", writable=True)
     (larder := make_larder({}, config=config)).start()
     with hadoop(tmp_path, settings(larder, "alluxio", **{"larder-root": "alluxio:///"})) as call:
-        mount_points_lose_nothing(call, stored, lambda key: origin.s3.put_object(Bucket=bucket, Key=key, Body=b"hidden"))
+        # S3A lists files before directories.
+        mount_points_lose_nothing(call, stored, lambda key: origin.s3.put_object(Bucket=bucket, Key=key, Body=b"hidden"), sorted)
 
 
 def paths_come_back_as_asked(call, stored):
@@ -105,14 +106,14 @@ def paths_come_back_as_asked(call, stored):
     assert call("delete", f"{MASTER}/t") == ["true"]
 
 
-def mount_points_lose_nothing(call, stored, hide):
+def mount_points_lose_nothing(call, stored, hide, order=list):
     data, logs = f"{MASTER}/data", f"{MASTER}/data/all logs"
     assert call("list", f"{MASTER}/") == [f"{data}/"]
     call("write", f"{logs}/d/1", "log")
     call("write", f"{data}/f", "file")
     hide("top/data/all logs/hidden")
     for listing in ("list", "iterate", "located", "context-list"):
-        assert call(listing, data) == [f"{logs}/", f"{data}/f"]
+        assert order(call(listing, data)) == [f"{logs}/", f"{data}/f"]
     assert call("files", f"{MASTER}/") == [f"{logs}/d/1", f"{data}/f"]
     assert call("glob", f"{MASTER}/*/*/d/*") == [f"{logs}/d/1"]
     assert call("size", data) == ["7"]
