@@ -29,10 +29,10 @@ const PLACEHOLDER: &str = "REPLACE_ME";
 const LEFT_BEHIND: [&str; 4] = [
     "files that were written with MUST_CACHE or ASYNC_THROUGH may be only in Alluxio; run `alluxio \
      fs persist /` before you stop it",
-    "the modes, owners and ACLs of files in object stores stay in Alluxio, so private files become \
-     readable; protect them with keys or chmod before you let other users in",
-    "empty directories, pins, the settings of pathConf, and the content types and tags of S3 \
-     uploads stay in Alluxio too",
+    "modes, owners, empty directories, pins and the sync intervals of pathConf are only in \
+     Alluxio's journal, so private files become readable; run `larder import-journal` before you \
+     let other users in",
+    "the content types and tags of S3 uploads stay in Alluxio",
     "a TTL with the action delete also removes files that Larder has rewritten; run `alluxio fs \
      unsetTtl` on such paths first",
 ];

@@ -6,7 +6,9 @@ use std::io::{self, Read};
 use encoding_rs::UTF_8;
 use larder_core::{ByteSize, Error, Result};
 
-const LENGTH_MAX: ByteSize = ByteSize(4 << 20);
+const SETTINGS_MAX: ByteSize = ByteSize(4 << 20);
+/// About ten million entries.
+const LISTING_MAX: ByteSize = ByteSize(2 << 30);
 
 /// A decoded file, whose lines end with `\n`.
 pub struct Input {
@@ -21,11 +23,20 @@ impl Input {
     /// Fails with `Invalid` if it could not be opened or read, is too large, or is not text in
     /// one of these encodings.
     pub fn read(name: String, file: io::Result<impl Read>) -> Result<Self> {
+        Self::read_up_to(SETTINGS_MAX, name, file)
+    }
+
+    /// Like [`Self::read`], for a file with a line for each of Alluxio's files.
+    pub fn read_listing(name: String, file: io::Result<impl Read>) -> Result<Self> {
+        Self::read_up_to(LISTING_MAX, name, file)
+    }
+
+    fn read_up_to(limit: ByteSize, name: String, file: io::Result<impl Read>) -> Result<Self> {
         let mut bytes = Vec::new();
-        let read = file.and_then(|it| it.take(LENGTH_MAX.0 + 1).read_to_end(&mut bytes));
+        let read = file.and_then(|it| it.take(limit.0 + 1).read_to_end(&mut bytes));
         read.map_err(|error| Error::invalid(format!("failed to read {name}: {error}")))?;
-        if bytes.len() as u64 > LENGTH_MAX.0 {
-            return Err(Error::invalid(format!("{name} is larger than the limit of {LENGTH_MAX}")));
+        if bytes.len() as u64 > limit.0 {
+            return Err(Error::invalid(format!("{name} is larger than the limit of {limit}")));
         }
         let (text, _, is_malformed) = UTF_8.decode(&bytes);
         if is_malformed || text.contains('\0') {

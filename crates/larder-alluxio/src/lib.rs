@@ -5,13 +5,17 @@
 //! and records which ones were used. `mounts`, `stores` and `caches` translate them, `reasons`
 //! explains the rest, and `import` assembles the files. Nothing here opens a file or sends a
 //! request. Messages never contain the value of a property that may be a secret.
+//!
+//! `listing` and `path_conf` parse the output of Alluxio's shell, for `larder import-journal`.
 
 mod caches;
 mod fuse;
 mod import;
 mod input;
+mod listing;
 mod mount_table;
 mod mounts;
+mod path_conf;
 mod properties;
 mod reasons;
 mod site;
@@ -22,3 +26,5 @@ mod units;
 
 pub use import::{Import, OutputFile, Report, ReportedMount, SkippedProperty, Validator, import};
 pub use input::Input;
+pub use listing::{ListedEntry, Listing, OwnerColumns, Permissions, ancestors};
+pub use path_conf::{PathProperty, path_properties};

@@ -93,14 +93,19 @@ pub(crate) fn translate<'a>(
     Ok(mounts)
 }
 
-/// Alluxio's "never" is not translated to `immutable`, which would hide files that are overwritten
-/// through Alluxio while both run.
 fn freshness(site: &Site, entry: &MountEntry) -> Result<Option<Value>> {
     let scope = site.mount_scope(&entry.mount_point, &entry.options);
     let millis = scope.parsed(SYNC_INTERVAL, parse_millis)?;
-    let Some(millis) = millis.and_then(|it| u64::try_from(it).ok()) else { return Ok(None) };
+    let Some(freshness) = millis.and_then(freshness_of) else { return Ok(None) };
     scope.commit();
-    Ok(Some(if millis == 0 { "always".into() } else { format_millis(millis).into() }))
+    Ok(Some(freshness.into()))
+}
+
+/// Translates a sync interval. Alluxio's "never" does not become `immutable`, which would hide
+/// files that are overwritten through Alluxio while both run.
+pub(crate) fn freshness_of(millis: i64) -> Option<String> {
+    let millis = u64::try_from(millis).ok()?;
+    Some(if millis == 0 { "always".to_owned() } else { format_millis(millis) })
 }
 
 /// Derives a word for a mount point: `/Data/logs` gives `data-logs`.

@@ -48,6 +48,7 @@ pub(crate) enum Command {
     Restart(crate::commands::RestartArgs),
     Keep(crate::commands::KeepArgs),
     Csi(crate::commands::CsiArgs),
+    ImportJournal(crate::import_arguments::ImportJournalArgs),
     /// Show whether all is well, on one screen.
     ///
     /// Prints the overall health and any problems first, then the endpoints, mounts and nodes.

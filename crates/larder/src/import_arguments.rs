@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Arguments of `larder config import-alluxio`.
+//! Arguments of `larder config import-alluxio` and `larder import-journal`.
 
 use std::path::PathBuf;
 
@@ -21,4 +21,24 @@ pub(crate) struct ImportAlluxioArgs {
     /// Replace existing files.
     #[arg(long)]
     pub(crate) force: bool,
+}
+
+/// Carry over what only Alluxio's journal holds.
+///
+/// Gives files and directories the modes and owners that they have in Alluxio, creates its empty
+/// directories, and sets its pins and sync intervals. It works through this node's FUSE mount, so
+/// run it as root. Exits with 1 if something could not be carried over.
+#[derive(Debug, Args)]
+pub(crate) struct ImportJournalArgs {
+    /// File with the output of `alluxio fs ls -R /`.
+    pub(crate) listing: PathBuf,
+    /// File with the output of `alluxio fs ls -R -p /`.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) pinned: Option<PathBuf>,
+    /// File with each path of `alluxio fsadmin pathConf list`, followed by its `pathConf show`.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) path_conf: Option<PathBuf>,
+    /// Make the changes. Without this, the command only lists them.
+    #[arg(long)]
+    pub(crate) apply: bool,
 }

@@ -27,6 +27,7 @@ mod forget;
 mod free;
 mod history;
 mod import_alluxio;
+mod import_journal;
 mod jobs;
 mod keep;
 mod keys;
@@ -127,6 +128,7 @@ fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> C
         Command::Keep(it) => keep::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
         Command::Csi(it) => csi::run(everywhere.state.clone().map_or_else(state, Ok)?, it),
         Command::Doctor(it) => doctor::run(&everywhere, &it, sources, format),
+        Command::ImportJournal(it) => import_journal::run(&state()?, &it, format),
         Command::Locks => block_on(locks::run(&state()?, format)),
         Command::Reload => block_on(reload::run(&state()?, format)),
         Command::Top { since } => block_on(history::top(&state()?, &since, format)),

@@ -14,7 +14,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Manage datasets", &["sync", "verify", "check", "snapshot", "jobs"]),
     ("Control the cache", &["load", "explain", "pins", "rules", "free", "purge", "cache"]),
     ("Manage access and nodes", &["keys", "leave", "forget"]),
-    ("Set up", &["mount", "config", "keep", "csi", "completions", "man"]),
+    ("Set up", &["mount", "config", "import-journal", "keep", "csi", "completions", "man"]),
 ];
 
 /// The accepted forms of a path, each with its description.

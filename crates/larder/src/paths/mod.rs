@@ -79,6 +79,7 @@ pub(crate) fn resolve(
         | Command::Restart(_)
         | Command::Keep(_)
         | Command::Csi(_)
+        | Command::ImportJournal(_)
         | Command::Jobs(_)
         | Command::Cache(_)
         | Command::Leave
