@@ -44,6 +44,8 @@ pub struct EffectiveConfig {
     pub(crate) view: View,
     /// The text of the file.
     pub(crate) applied: Arc<AppliedConfig>,
+    /// Whether the server is detached, so that the keeper starts it again if it dies.
+    pub(crate) is_detached: bool,
     command_line: Arc<CommandLine>,
 }
 
@@ -111,7 +113,16 @@ impl EffectiveConfig {
             sources: sources.clone(),
         });
         let file = applied.file.as_ref().map(|it| it.path.clone());
-        Ok(Self { config, layers, file, state, view, applied: applied.into(), command_line })
+        let applied = applied.into();
+        Ok(Self { config, layers, file, state, view, applied, is_detached: false, command_line })
+    }
+
+    /// Keeps a copy of the file in the state directory, if the keeper may need one.
+    pub(crate) fn save_applied(&self) {
+        match self.is_detached {
+            true => self.applied.save(&self.state),
+            false => AppliedConfig::remove(&self.state),
+        }
     }
 
     /// Loads the configuration of this server again: the same file, under the same flags and

@@ -99,8 +99,8 @@ def test_a_stop_just_after_a_crash_leaves_nothing_running(host, uri, stored, com
 
 
 def test_programs_get_an_error_if_each_start_fails(host, uri):
-    host.run(f"touch /run/more.toml; mount -t larder -o config=/run/more.toml {uri} /mnt/data; rm /run/more.toml")
-    os.kill(host.servers()[0], signal.SIGKILL)
+    host.run(f"touch /run/more.toml; mount -t larder -o config=/run/more.toml {uri} /mnt/data")
+    kill_without_successor(host)
     assert host.attempt("timeout 60 cat /mnt/data/old/c.txt").returncode == 1
     log = host.run("cat /var/lib/larder-mounts/*/output.log")
     assert "failed to read configuration file" in log and "starting no more" in log
@@ -109,7 +109,7 @@ def test_programs_get_an_error_if_each_start_fails(host, uri):
 
 def kill_without_successor(host):
     """Each server that the keeper starts fails, because its configuration is gone."""
-    host.run("rm /run/more.toml")
+    host.run("rm /run/more.toml /var/lib/larder-mounts/*/applied-config.json")
     os.kill(host.servers()[0], signal.SIGKILL)
 
 

@@ -64,7 +64,12 @@ impl AppliedConfig {
             && let Err(error) = write_private(&copy, &text)
         {
             tracing::warn!(%error, "cannot keep a copy of the configuration for a crash");
-            let _ = remove_if_exists(&copy);
+            Self::remove(state);
         }
+    }
+
+    /// Removes the copy, if there is one.
+    pub(crate) fn remove(state: &Path) {
+        let _ = remove_if_exists(&state.join(COPY));
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn start(
         log_level: log.level(),
         server: front_ends.server.clone(),
     };
-    effective.applied.save(&effective.state);
+    effective.save_applied();
     let reloader = Reloader::new(effective.clone(), caches.to_vec(), targets);
     super::store_recovery::watch(&components);
     let slot = components.admin.clone();

@@ -107,6 +107,7 @@ const LATE_MOUNTS: usize = 128;
 
 /// Runs the server until it receives a shutdown signal.
 pub fn run(mut effective: EffectiveConfig, options: &Up, format: Format) -> CliResult {
+    effective.is_detached = options.detached;
     let deferred = DeferredSignals::catch();
     let invocation = Arc::new(Invocation::of_this_process());
     match &mut effective.config.fuse.mountpoint {

@@ -186,9 +186,9 @@ impl Reloader {
         }
         let has_file_settings = new.layers.has_file_settings();
         self.targets.server.send_modify(|server| server.has_file_settings = has_file_settings);
-        new.applied.save(&self.running().state);
         let running = &mut self.current.lock().running;
         running.applied = new.applied;
+        running.save_applied();
         running.config = Config::from_layers(&new.layers).unwrap_or(new.config);
         (running.layers, running.file) = (new.layers, new.file);
         report
