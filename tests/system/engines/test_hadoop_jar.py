@@ -74,7 +74,7 @@ def test_an_alluxio_namespace(origin, bucket, stored, make_larder, tmp_path, ver
 def test_larders_own_nested_mounts(origin, bucket, stored, make_larder, tmp_path):
     config = mount(f"s3://{bucket}/top", "/", writable=True) + mount(f"s3://{bucket}/logs", "/data/all logs", writable=True)
     (larder := make_larder({}, config=config)).start()
-    with hadoop(tmp_path, settings(larder, "alluxio", **{"larder-root": "alluxio:///"})) as call:
+    with hadoop(tmp_path, settings(larder, "alluxio", **{"larder-root": "alluxio:///"}) | {"fs.trash.interval": 60}) as call:
         # S3A lists files before directories.
         mount_points_lose_nothing(call, stored, lambda key: origin.s3.put_object(Bucket=bucket, Key=key, Body=b"hidden"), sorted)
 

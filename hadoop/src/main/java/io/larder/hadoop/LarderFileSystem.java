@@ -3,6 +3,7 @@
 package io.larder.hadoop;
 
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.net.URI;
 import java.util.Arrays;
 import org.apache.hadoop.conf.Configuration;
@@ -185,8 +186,9 @@ public final class LarderFileSystem extends ForwardingFileSystem {
     public boolean delete(Path path, boolean recursive) throws IOException {
         Path qualified = makeQualified(path);
         // S3A has its own rules for the root of a file system, and deletes nothing there.
-        if (hasMountsBelow(path) || !qualified.isRoot() && (holdsMountPoint(qualified)
-                || new NestedMounts(router, qualified).holdsMountPoint(qualified))) {
+        NestedMounts nested = new NestedMounts(router, qualified);
+        if (hasMountsBelow(path) || nested.hasMountsBelow(qualified) || !qualified.isRoot()
+                && (holdsMountPoint(qualified) || nested.holdsMountPoint(qualified))) {
             throw new PathIOException(qualified.toString(), "cannot delete a Larder mount point"
                 + " or a directory that contains one; delete the entries inside it instead");
         }
@@ -309,12 +311,19 @@ public final class LarderFileSystem extends ForwardingFileSystem {
         if (point == null) {
             return callOr(path, FileSystem::getTrashRoot, super.getTrashRoot(path));
         }
-        if (point.directory.equals("/")) {
+        String directory = point.directory;
+        try {
+            directory += new NestedMounts(router, qualified).mountPointOf(qualified)
+                .replaceFirst("^/", "");
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
+        if (directory.equals("/")) {
             return super.getTrashRoot(path);
         }
         // A hidden name, since the mount may be a table.
         return Route.withPath(qualified,
-            point.directory + TRASH_PREFIX + "/" + getHomeDirectory().getName());
+            directory + TRASH_PREFIX + "/" + getHomeDirectory().getName());
     }
 
     @Override

@@ -49,6 +49,13 @@ final class NestedMounts {
         return directories.stream().anyMatch(point -> point.startsWith(directory));
     }
 
+    /** Returns whether the path is a directory above a mount point. */
+    boolean hasMountsBelow(Path path) throws IOException {
+        String directory = directoryOf(path);
+        return directories.stream()
+            .anyMatch(point -> point.startsWith(directory) && !point.equals(directory));
+    }
+
     /** Returns the innermost mount point at or above the path. */
     String mountPointOf(Path path) throws IOException {
         String directory = directoryOf(path);
