@@ -26,9 +26,10 @@ const REASONS: &[(&[&str], &str)] = &[
     (&["s3.proxy."], "set HTTPS_PROXY or HTTP_PROXY for Larder"),
     (&[".security.", "inherit.acl"], "access is granted by keys and policies; see `larder keys`"),
     (
-        &[".fuse."],
+        &[".fuse.mount."],
         "the [fuse] table mounts the whole namespace; bind-mount a part of it, or read-only",
     ),
+    (&[".fuse."], "see the settings of the [fuse] table"),
     (&[".client.cache."], "Larder has no cache in the client; run a node on that machine"),
     (
         &["dirs.path", "dirs.quota", "ramdisk.size", "memory.size", "store.dirs", "store.sizes"],
