@@ -135,6 +135,8 @@ have_jars() {
         || complain "the jars of $pom could not be fetched"
 }
 
+have_alluxio() { have_jars alluxio alluxio && have_packages libfuse2 && have_jdk 17; }
+
 have_trino() { have_jars trino trino && have_jdk 25; }
 
 # have_releases COMMIT...: .tools/larder-COMMIT, where the checkout has that much history. The

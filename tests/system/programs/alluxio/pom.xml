@@ -1,0 +1,34 @@
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <!-- The Alluxio that the tests of a migration start from. -->
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>larder</groupId><artifactId>alluxio-tests</artifactId><version>1</version>
+  <dependencies>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-core-server-master</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-core-server-worker</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-core-server-proxy</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-shell</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-integration-fuse</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-underfs-s3a</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-underfs-local</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-job-server</artifactId><version>2.9.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.alluxio</groupId><artifactId>alluxio-core-client-hdfs</artifactId><version>2.9.6</version>
+    </dependency>
+  </dependencies>
+</project>
