@@ -145,7 +145,7 @@ pub(crate) enum Command {
     Explain(Explain),
     /// List or release the pins that loads and rules have made.
     Pins(crate::cache_arguments::PinsArgs),
-    /// List or change quotas, priorities and other rules for directories.
+    /// List or change quotas, priorities and other rules by path.
     Rules {
         #[command(subcommand)]
         change: Option<crate::cache_arguments::RulesCommand>,

@@ -9,7 +9,7 @@ use larder_server::{
     machine::{OpenDescriptors, catch_termination, notify_ready},
 };
 
-/// Hold the FUSE mount and the listeners while the server restarts.
+/// Hold the FUSE mount and the ports while the server restarts.
 ///
 /// `larder up --fuse` starts a keeper by itself. Run this command only to keep it in a service or
 /// container of its own, as the server's user and with the server's state directory. It then runs
