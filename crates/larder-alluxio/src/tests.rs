@@ -133,7 +133,7 @@ fn tiers_and_page_stores_become_cache_directories_in_binary_units() {
 }
 
 #[test]
-fn a_pasted_mount_table_gives_unique_names_and_keeps_flags() {
+fn a_pasted_mount_table_keeps_its_paths_and_flags() {
     let table = [
         "$ alluxio fs mount\n".to_owned(),
         format!("\x1b[32m{}", entry("s3a://logs/2024", "/data/Logs", ""))
@@ -142,14 +142,14 @@ fn a_pasted_mount_table_gives_unique_names_and_keeps_flags() {
         entry("/srv/on (old)", "/x", ""),
     ];
     let imported = run(ROOT, Some(&table.concat())).unwrap();
-    assert_eq!(imported.mount_values("name"), ["root", "data-logs", "data-logs-2", "x-mount"]);
+    assert_eq!(imported.mount_values("name"), ["/", "data-logs", "/data/Logs", "x"]);
     assert_eq!(
         imported.mount_values("uri"),
         ["s3://lake", "s3://more", "s3://logs/2024", "file:///srv/on (old)"]
     );
     let writable = imported.tables("mount").into_iter().map(|it| it.contains_key("writable"));
     assert_eq!(writable.collect::<Vec<_>>(), [true, true, false, true]);
-    let mapped = "fs.larder.mount.data-logs-2</name>\n    <value>alluxio:///data/Logs</value>";
+    let mapped = "fs.larder.mount.larder-root</name>\n    <value>alluxio:///</value>";
     assert!(imported.file("larder-site.xml").contains(mapped));
 }
 
@@ -179,7 +179,7 @@ fn each_kind_of_store_gets_its_settings() {
     );
     assert_eq!(imported.mount_values("region"), ["eu-west-1", "r1", "ap-1", "-", "-"]);
     assert_eq!(imported.mount_values("addressing"), ["-", "path", "virtual", "-", "-"]);
-    assert!(imported.warns("mount store4: set HADOOP_CONF_DIR"));
+    assert!(imported.warns("mount /store4: set HADOOP_CONF_DIR"));
 }
 
 #[test]
@@ -199,9 +199,9 @@ fn secrets_go_only_to_private_files() {
         "[root]\naws_access_key_id = root\naws_secret_access_key = root/SECRET=\n\n\
          [masked]\naws_access_key_id = REPLACE_ME\naws_secret_access_key = REPLACE_ME\n\n"
     );
-    assert!(imported.warns("mount masked: its credentials are masked"));
+    assert!(imported.warns("mount /masked: its credentials are masked"));
     let expected = toml! {
-        name = "root"
+        name = "/"
         uri = "s3://lake"
         writable = true
         credentials_file = "larder-credentials"
@@ -213,16 +213,16 @@ fn secrets_go_only_to_private_files() {
 }
 
 #[test]
-fn a_mount_that_cannot_be_imported_is_reported_and_stays_mapped() {
+fn a_mount_that_cannot_be_imported_is_reported_and_keeps_its_path() {
     let table = entry("swift://box", "/swift", "")
         + &entry("oss://box", "/unknown-endpoint", "")
         + &entry("s3://box", "/wrong", "alluxio.underfs.s3.endpoint=rejected.test");
     let imported = run(ROOT, Some(&table)).unwrap();
-    assert_eq!(imported.mount_values("name"), ["root"]);
+    assert_eq!(imported.mount_values("name"), ["/", "swift", "unknown-endpoint", "wrong"]);
+    assert_eq!(imported.mount_values("uri")[1..], ["REPLACE_ME"; 3]);
     let [_, swift, oss, wrong] = &imported.report.mounts[..] else { panic!("four mounts") };
     for (mount, why) in [(swift, "no such store"), (oss, "is not set"), (wrong, "bad endpoint")] {
         assert!(mount.error.as_ref().unwrap().contains(why), "{mount:?}");
-        assert!(imported.file("larder-site.xml").contains(&format!("mount.{}<", mount.name)));
     }
     assert_eq!(imported.report.not_imported[0].property, "alluxio.underfs.s3.endpoint");
 }
