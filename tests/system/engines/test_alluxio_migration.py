@@ -14,17 +14,24 @@ from support.servers import Minio
 pytestmark = FULL
 
 MASTER = f"alluxio://127.0.0.1:{MASTER_PORT}"
-# The proxy creates this directory for itself.
-PROXYS_OWN = ".alluxio_s3_api_metadata"
+# Alluxio's proxy and Larder each create a directory for themselves.
+OWN = (".alluxio_s3_api_metadata", ".snapshots-of-larder")
+FIND = f"find . -mindepth 1 -name {OWN[0]} -prune -o -name {OWN[1]} -prune -o"
+# Alluxio completes a file only after its `close` has returned.
 SCRIPT = f"""
-find . -mindepth 1 -name {PROXYS_OWN} -prune -o -printf '%p %y %m %u:%g\\n' | sort
-find . -type f -print0 | sort -z | xargs -0 sha256sum
+{FIND} -printf '%p %y %m %u:%g\\n' | sort
+{FIND} -type f -print0 | sort -z | xargs -0 sha256sum
 ./bin/run
 setpriv --reuid nobody --regid nogroup --clear-groups cat a data/secret data/logs/old 2>&1
-echo new > data/logs/new && mv data/logs/new data/logs/newer && cat data/logs/newer && rm data/logs/newer
+echo new > data/logs/new; until grep -qs new data/logs/new; do sleep 1; done
+mv data/logs/new data/logs/newer && cat data/logs/newer && rm data/logs/newer
 (echo x > ref/x) 2>/dev/null || echo refused
 """
 FILES = {"a": 0o644, "bin/run": 0o755, "data/secret": 0o600, "data/logs/2027/01": 0o640, "My_Data/é x": 0o644}
+
+
+def is_a_users(path):
+    return not any(it in path for it in OWN)
 
 
 def observe(top, s3, hadoop_fs):
@@ -32,16 +39,16 @@ def observe(top, s3, hadoop_fs):
     s3.put_object(Bucket="data", Key="logs/put", Body=b"put")
     written = (top / "data/logs/put").read_text()
     s3.delete_object(Bucket="data", Key="logs/put")
-    buckets = sorted(it["Name"] for it in s3.list_buckets()["Buckets"] if it["Name"] != PROXYS_OWN)
+    buckets = sorted(it["Name"] for it in s3.list_buckets()["Buckets"] if it["Name"] not in OWN)
     keys = [(name, it["Key"]) for name in buckets for it in s3.list_objects_v2(Bucket=name).get("Contents", [])]
-    objects = {it: s3.get_object(Bucket=it[0], Key=it[1])["Body"].read() for it in keys if not it[1].endswith("/")}
-    paths = sorted(it for it in hadoop_fs("-ls", "-R", "-C", f"{MASTER}/").splitlines() if PROXYS_OWN not in it)
+    objects = {it: s3.get_object(Bucket=it[0], Key=it[1])["Body"].read() for it in keys if is_a_users(it[1]) and not it[1].endswith("/")}
+    paths = sorted(it for it in hadoop_fs("-ls", "-R", "-C", f"{MASTER}/").splitlines() if is_a_users(it))
     return shell.stdout.splitlines(), shell.stderr, written, buckets, objects, paths, hadoop_fs("-cat", f"{MASTER}/data/*/2027/*")
 
 
 def assert_same(observed, expected):
     for one, other in zip(observed, expected, strict=True):
-        assert one == other
+        assert one == other, set(one) ^ set(other)
 
 
 def fill(alluxio, logs, ref):
@@ -100,4 +107,5 @@ def test_a_migration_and_its_rollback_change_no_path(tmp_path):
 
         node.stop(), alluxio.start()
         alluxio.fs("ls", "-R", "-Dalluxio.user.file.metadata.sync.interval=0", "/")
+        alluxio.fs("chmod", "-R", "755", "/empty")
         assert_same(with_alluxio(), before)
