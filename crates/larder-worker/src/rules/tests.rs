@@ -81,7 +81,7 @@ fn invalid_rules_give_one_line_errors() {
         let error = RuleSet::new(problem).expect_err(expected);
         assert!(error.message().contains(expected) && !error.message().contains('\n'), "{error}");
     }
-    for (path, expected) in [("lake/a", "/MOUNT/DIRECTORY"), ("", "/MOUNT"), ("/La/x", "mount")] {
+    for (path, expected) in [("lake/a", "/MOUNT/DIRECTORY"), ("", "/MOUNT"), ("/../x", "mount")] {
         let error = path.parse::<RulePath>().expect_err(path);
         assert!(error.message().contains(expected), "{error}");
     }
