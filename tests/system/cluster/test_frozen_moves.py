@@ -144,4 +144,5 @@ def test_a_frozen_rename_of_a_directory_reports_a_file_that_was_taken_meanwhile(
             nodes[0].process.send_signal(signal.SIGCONT), may_go_on.set()
     assert isinstance(move.exception(), OSError)
     nodes[0].wait_for_log("moved or removed /lake/old/job")
-    assert {"taken", "new/job", "new/rest"} <= set(lake.stored())
+    # Only the names, because the originals are still being removed.
+    assert {"taken", "new/job", "new/rest"} <= set(lake.keys(""))
