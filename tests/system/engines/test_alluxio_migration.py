@@ -6,12 +6,14 @@ import contextlib
 import subprocess
 from xml.etree import ElementTree
 
+import pytest
 from support.alluxio import MASTER_PORT, PROXY_PORT, Alluxio, only_loopback
 from support.hadoop import QUICK_JVM, java
 from support.harness import BINARIES, FULL, Larder, clean_environment, s3_client, until
 from support.servers import Minio
 
-pytestmark = FULL
+# Each command of Alluxio starts a JVM.
+pytestmark = [FULL, pytest.mark.timeout(900)]
 
 MASTER = f"alluxio://127.0.0.1:{MASTER_PORT}"
 # Alluxio's proxy and Larder each create a directory for themselves.
