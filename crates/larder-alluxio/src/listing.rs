@@ -107,7 +107,8 @@ fn entry(line: &str) -> Option<(&str, ListedEntry<'_>)> {
     if path.split('/').any(|it| matches!(it, "." | "..")) {
         return None;
     }
-    let without_size = before.trim_end().rsplit_once(' ').map_or("", |it| it.0.trim_end());
+    let (without_size, _size) = before.trim_end().rsplit_once(' ').unwrap_or_default();
+    let without_size = without_size.trim_end();
     let permissions = if without_size.is_empty() { None } else { Some(permissions(without_size)?) };
     Some((path, ListedEntry { is_directory: times.ends_with(" DIR "), permissions }))
 }

@@ -150,7 +150,8 @@ pub(crate) fn table<'a>(
     settings: impl Iterator<Item = &'a (&'static str, Value)>,
 ) -> String {
     let lines: Vec<_> = settings.map(|(key, value)| format!("{key} = {value}\n")).collect();
-    let (name, uri) = (Value::from(name.as_str()), Value::from(uri));
+    let name = Value::from(name.as_str());
+    let uri = Value::from(uri);
     format!("[[mount]]\nname = {name}\nuri = {uri}\n{}", lines.concat())
 }
 

@@ -22,7 +22,8 @@ pub struct PathProperty<'a> {
 
 /// Parses `input`. Fails with `Invalid` at a line that is neither a path nor a property of one.
 pub fn path_properties(input: &Input) -> Result<Vec<PathProperty<'_>>> {
-    let (mut current, mut properties) = (None, Vec::new());
+    let mut current = None;
+    let mut properties = Vec::new();
     for (number, line) in input.lines().filter(|(_, it)| !it.trim().is_empty()) {
         let invalid = |why: &str| Error::invalid(format!("{}: {why}", input.location(number)));
         if line.starts_with('/') {

@@ -70,7 +70,7 @@ pub(super) struct Side {
     pub(super) proxy: StoreProxy,
 }
 
-/// The sides, and the processes behind them in the order in which they must stop.
+/// The mounts that are compared, and their processes in the order in which they must stop.
 pub(super) struct FarMounts {
     nodes: Vec<Larder>,
     mounts: Vec<Server>,

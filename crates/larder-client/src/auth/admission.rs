@@ -155,7 +155,8 @@ impl Authorizer {
     fn check_not_hidden(&self, action: Action, mount: &MountName, key: &str) -> Result<()> {
         let Some(points) = self.mounts.nested_points() else { return Ok(()) };
         if let Some(point) = points.hiding(mount, key) {
-            let (path, point) = (mount.join(key), mount.join(point));
+            let path = mount.join(key);
+            let point = mount.join(point);
             return Err(match action.is_mutation() {
                 true => Error::invalid(format!("{path} is in the mount {point}, not in {mount}")),
                 false => Error::not_found(format!("{path} does not exist")),

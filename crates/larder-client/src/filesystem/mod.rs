@@ -190,8 +190,8 @@ impl Filesystem {
         self.mount(&path.mount).is_ok() || !self.mount_points().inside(path).is_empty()
     }
 
-    /// Like [`Self::mount_points`], but returns `None`, at no cost, if the first directory of
-    /// every path is its mount.
+    /// Returns the mount points, or `None` if all mounts are top-level directories with plain
+    /// names. That case takes no lock.
     pub fn nested_mount_points(&self) -> Option<Arc<MountPoints>> {
         self.mounts.nested_points()
     }

@@ -65,7 +65,7 @@ pub(crate) struct FirstRead<'a> {
     pub(crate) outcome: &'a LiveOutcome,
     /// The count when the read began, if it may have waited for a prefetch.
     pub(crate) began_at: Option<LoadCount>,
-    /// Whether the predictor of the file's directory has foreseen it.
+    /// Whether the prefetcher of the file's directory had predicted this read.
     pub(crate) was_predicted: bool,
     pub(crate) now: Duration,
 }

@@ -22,7 +22,7 @@ use rustix::{
 
 use super::{Outcome, accounts::Accounts};
 
-/// Each change waits for the store.
+/// The number of entries that are changed at once. Each change blocks on a request to the store.
 const THREADS: usize = 32;
 const ALL_BITS: u32 = 0o7777;
 const OWNER_BITS: u32 = 0o700;
